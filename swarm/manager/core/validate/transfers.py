@@ -7,6 +7,7 @@ from functools import cached_property
 from swarm import api
 from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.transfers import backups
 from swarm.manager.core.transfers.obstacles import choose_destination, find_obstacle, is_irrevocable
 from swarm.manager.core.validate import objects, resolve
@@ -18,11 +19,22 @@ from swarm.manager.core.validate.volumes import check_volume_name
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
+from swarm.model.containers import is_container
 from swarm.model.limits import TRANSFERS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.transfers import describe_conflict, describe_transfer, has_ended, used_node_ids
+from swarm.model.transfers import (
+    describe_conflict,
+    describe_transfer,
+    has_ended,
+    kind_name,
+    name_volumes,
+    used_node_ids,
+)
 from swarm.model.units import join_names
 from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder, short_volume_name
+
+# A node can write any names into its repository, and the leader works on each of them.
+_VOLUMES_MAX = 200
 
 
 @dataclass(frozen=True)
@@ -42,8 +54,8 @@ class Subject:
     @cached_property
     def record(self) -> api.VolumeRecord | None:
         """The record of the copy that tasks use, or None if there is none."""
-        named = list(records.records_named(self.view, self.name))
-        rows = [row for row in named if has_data_to_copy(self.view, row)]
+        named = [row for row in records.records_named(self.view, self.name) if not row.abandoned]
+        rows = [row for row in named if row.writers or has_data_to_copy(self.view, row)]
         if self.node:
             return find_on_node(self.view, rows, self.node) if rows else None
         rows = [row for row in rows if row.writers or row.adopted] or rows
@@ -56,11 +68,31 @@ class Subject:
         return rows[0] if rows else None
 
     @cached_property
+    def node_id(self) -> str:
+        """The node of the volume, or else of those that tasks mount with it. It may be empty."""
+        if self.record is not None:
+            return self.record.node_id
+        names = records.find_group(self.view, self.name)
+        rows = (row for name in names for row in records.records_named(self.view, name))
+        found = {row.node_id for row in rows if records.holds_data(row) and not row.abandoned}
+        return found.pop() if len(found) == 1 else ""
+
+    @cached_property
     def group(self) -> Group:
-        return group_of(self.view, [self.name], self.record.node_id if self.record else "")
+        return group_of(self.view, [self.name], self.node_id)
+
+    @property
+    def has_siblings(self) -> bool:
+        """True if other replicas have volumes whose backups could be taken for this one's."""
+        own = self.record or api.VolumeRecord()
+        rows = records.records_named(self.view, self.name)
+        if own.service_id:
+            rows = self.view.find(api.VolumeRecord, by_owner, own.service_id)
+        active = (row for row in rows if row.writers and not row.abandoned)
+        return any((row.node_id, row.slot) != (own.node_id, own.slot) for row in active)
 
     def require_record(self) -> api.VolumeRecord:
-        if self.record is not None:
+        if self.record is not None and has_data_to_copy(self.view, self.record):
             return self.record
         hint = "List volumes with `swarmctl volume ls`."
         if reporters := records.find_unrecorded(self.view, self.name):
@@ -120,6 +152,10 @@ def new_move(view: View, request: api.CreateTransferRequest, key: str) -> api.Tr
     transfer = api.Transfer(
         id=key, kind=request.kind, volumes=subject.group.volumes, node_id=node_id
     )
+    for replica in subject.group.replicas:
+        if is_container(replica.spec):
+            name = replica.service.name
+            transfer.warning = f"The container {name} takes along only the files in its volumes."
     to_node_id = resolve.node(view, request.to_node).id if request.to_node else ""
     if to_node_id == node_id:
         raise FailedPrecondition(f"The {describe_volume(subject.name)} is on that node already.")
@@ -139,23 +175,27 @@ def new_restore(
     if not request.as_name:
         source_by_name |= _match_others(subject, backup, source)
     names = sorted(source_by_name)
-    for name in names:
-        check_volume_name(name)
+    _check_names(names)
     transfer = api.Transfer(
         id=key,
         kind=request.kind,
         volumes=names,
         sources=[source_by_name[name] for name in names],
-        node_id=replaced.record.node_id if replaced.record else "",
+        node_id=replaced.node_id,
         target_id=target.id,
         target_node_id=target.node_id,
         repository=repository,
         backup=backup,
     )
+    transfer.backup.volumes[:] = sorted(transfer.sources)
     if lacking := sorted({*replaced.group.volumes} - {*names, replaced.name}):
         transfer.warning = (
-            f"Tasks also mount {join_names([*map(short_volume_name, lacking)])}, which this "
-            "restore leaves as it is."
+            f"Tasks also mount {name_volumes(lacking)}, which this restore leaves as it is."
+        )
+    elif unowned := [name for name in names if _is_unowned(view, name)]:
+        transfer.warning = (
+            f"No service will mount the {describe_volume(unowned[0])}. Deploy the service, and "
+            "then restore its own anonymous volume from this backup."
         )
     node = view.node(transfer.node_id)
     to_node_id = node.id if node is not None and not is_down(node) else ""
@@ -167,24 +207,54 @@ def new_restore(
 def new_restore_of_kept(
     view: View, request: api.CreateTransferRequest, key: str, found: Sequence[api.KeptFolder]
 ) -> api.Transfer:
-    """Return the row of a restore that makes one of the nodes' kept folders a volume again."""
-    kept = next((one for one in found if one.id == request.kept_id), None)
-    if kept is None:
+    """Return the row of a restore that brings back the volumes of a kept folder.
+
+    They come back together, because a database would be torn if its log stayed as it is.
+    """
+    kept = _find_kept(view, found, request.kept_id)
+    sources = sorted({*kept.volumes})
+    named = [one for one in sources if request.volume in ("", one, short_volume_name(one))]
+    if not named or (request.as_name and len(named) > 1):
         raise InvalidRequest(
-            f"No node that answers has the kept folder {request.kept_id}. See `swarmctl volume ls "
-            "--kept`.",
-            ErrorCode.NOT_FOUND,
+            f"The kept folder {kept.id} has {name_volumes(sources)}. To restore one of them under "
+            "another name, name it and add --as."
         )
-    replaced = Subject(view, request.as_name or request.volume or kept.volume, request.node)
-    check_volume_name(replaced.name)
+    replaced = Subject(view, request.as_name or named[0], request.node)
     transfer = api.Transfer(
         id=key,
         kind=request.kind,
-        volumes=[replaced.name],
-        node_id=replaced.record.node_id if replaced.record else "",
+        volumes=[replaced.name] if request.as_name else sources,
+        sources=named if request.as_name else sources,
+        node_id=replaced.node_id,
         kept_id=kept.id,
     )
+    _check_names(transfer.volumes)
     return _checked(view, transfer, kept.node_id)
+
+
+def _find_kept(view: View, found: Sequence[api.KeptFolder], kept_id: str) -> api.KeptFolder:
+    fitting = [one for one in found if one.id == kept_id]
+    if not fitting:
+        raise InvalidRequest(
+            f"No node that answers has the kept folder {kept_id}. See `swarmctl volume ls --kept`.",
+            ErrorCode.NOT_FOUND,
+        )
+    if len(fitting) > 1:  # A hostile node could otherwise attract the volumes' tasks.
+        nodes = sorted({view.node_name(one.node_id) for one in fitting})
+        raise FailedPrecondition(
+            f"There is a kept folder {kept_id} on {join_names(nodes)}. Remove the wrong one with "
+            f"`swarmctl volume rm --kept --node NODE {kept_id}`."
+        )
+    return fitting[0]
+
+
+def _check_names(names: Sequence[str]) -> None:
+    if len(names) > _VOLUMES_MAX:
+        raise FailedPrecondition(
+            f"These are more than {_VOLUMES_MAX} volumes. Restore them one by one with --as."
+        )
+    for name in names:
+        check_volume_name(name)
 
 
 def cancel(view: View, key: str, who: str) -> api.Transaction:
@@ -215,7 +285,13 @@ def _choose_backup(
         raise InvalidRequest(f"{len(fitting)} backups begin with {prefix}. Type more of the id.")
     # Each replica of a service has its own series in the repository.
     series = subject.record.backup.series if subject.record else ""
-    return ([one for one in fitting if one.series == series] or fitting)[-1]
+    own = [one for one in fitting if one.series == series]
+    if not (own or prefix) and subject.has_siblings:
+        raise InvalidRequest(
+            f"The backups of the {describe_volume(subject.name)} may be those of other replicas. "
+            f"Add the ID of one from `swarmctl volume backups --from {origin}`."
+        )
+    return (own or fitting)[-1]
 
 
 def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> dict[str, str]:
@@ -223,12 +299,16 @@ def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> di
 
     A repository may name any volume. So only those are replaced that belong to the group now.
     """
-    view, node_id = subject.view, subject.record.node_id if subject.record else ""
+    view, node_id = subject.view, subject.node_id
     others = (name for name in subject.group.volumes if name != subject.name)
     matched = {name: Subject(view, name, node_id).source_in(backup) for name in others}
     unknown = [name for name in backup.volumes if not _is_known(view, name)]
     matched |= {name: name for name in unknown if name not in matched.values()}
     return {name: one for name, one in matched.items() if one not in ("", source)}
+
+
+def _is_unowned(view: View, name: str) -> bool:
+    return is_anonymous_name(name) and not records.records_named(view, name)
 
 
 def _is_known(view: View, name: str) -> bool:
@@ -237,8 +317,11 @@ def _is_known(view: View, name: str) -> bool:
 
 def _checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfer:
     """Give the transfer its destination, and raise InvalidRequest if it would fail."""
-    if len(view.rows(api.Transfer)) >= TRANSFERS_MAX:
-        raise FailedPrecondition(f"There were {TRANSFERS_MAX} transfers in the last hour.")
+    # Scheduled backups have no limit, and must not use up the turns of restores.
+    if sum(row.kind == transfer.kind for row in view.rows(api.Transfer)) >= TRANSFERS_MAX:
+        raise FailedPrecondition(
+            f"There were {TRANSFERS_MAX} {kind_name(transfer)}s lately. Try again later."
+        )
     nodes = count_nodes(view)
     if transfer.kind != api.TRANSFER_KIND_BACKUP:
         transfer.to_node_id = to_node_id or choose_destination(view, nodes, transfer)

@@ -8,7 +8,8 @@ from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.recovery import new_cluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers import steps
-from swarm.manager.core.validate import InvalidRequest, backup_targets, objects, transfers
+from swarm.manager.core.validate import InvalidRequest, backup_targets, objects, transfers, volumes
+from swarm.manager.core.validate import node as nodes
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from tests.support.small_cluster import SmallCluster
 from tests.unit.manager.core.orchestrator.test_data_placement import (
@@ -17,12 +18,14 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
     CHOOSE,
     DRAIN,
     choose,
+    have,
     labelled,
     lose,
     node_of,
     on,
     remove,
     start,
+    stop_and_start,
     with_volume,
 )
 
@@ -147,18 +150,34 @@ def test_old_copy_is_deleted_only_after_the_new_one_has_worked_for_a_day(cluster
     skip_hours(cluster, 25)
     assert not list_steps(cluster), "b doesn't report the volumes"
     for name in ("data", "wal"):
-        cluster.change_node("b", lambda row, name=name: row.description.volumes.add(name=name))
+        have(cluster, "b", name)
     assert work(cluster) == ["delete_retired"]
     assert row_of(cluster, key) is None
 
 
-def test_old_copy_stays_if_the_new_one_is_given_up(cluster) -> None:
+@pytest.mark.parametrize("loss", ["abandoned", "started empty", "removed"])
+def test_old_copy_stays_if_the_new_one_is_given_up(cluster, loss: str) -> None:
     begin(cluster, "move", to_node="b")
     work(cluster)
-    choose(cluster, ABANDON)
+    if loss == "removed":
+        remove(cluster, "db")
+        cluster.propose(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, "data@b"))
+    else:
+        choose(cluster, ABANDON if loss == "abandoned" else CHOOSE, "b")
+        stop_and_start(cluster, "db")
+    for name in ("data", "wal"):
+        have(cluster, "b", name)
     skip_hours(cluster, 25)
     assert not work(cluster)
     assert not cluster.store.rows(api.Transfer)
+
+
+def test_old_copy_is_deleted_if_the_data_has_moved_on(cluster) -> None:
+    for node in "bc":
+        begin(cluster, "move", to_node=node)
+        work(cluster)
+    skip_hours(cluster, 25)
+    assert list_steps(cluster)["delete_retired"][0] == "a"
 
 
 @pytest.mark.parametrize("fault", ["error", "node", "cancel", "room"])
@@ -232,6 +251,8 @@ def test_drain_moves_one_group_at_a_time_and_retries(cluster) -> None:
     assert (node_of(cluster, "db"), node_of(cluster, "files")) == ("a", "b")
 
     cluster.pass_time(61)
+    assert not work(cluster), "the database isn't stopped again so soon"
+    skip_hours(cluster, 0.25)
     work(cluster)
     assert node_of(cluster, "db") != "a"
     assert not list_problems(cluster)
@@ -340,6 +361,146 @@ def test_anonymous_volume_is_restored_under_its_new_name(cluster) -> None:
     backup = api.VolumeBackup(id="b", volumes=["5e" * 32])
     row = row_of(cluster, begin(cluster, "restore", ANONYMOUS[:12], [backup]))
     assert (row.volumes, row.sources, row.repository) == ([ANONYMOUS], backup.volumes, "pg")
+
+
+def test_group_has_the_volumes_of_a_task_whose_update_waits(cluster) -> None:
+    cluster.update_service("db", with_volume(cluster, placement=on("nowhere")))
+    assert row_of(cluster, begin(cluster, "backup")).volumes == ["data", "wal"]
+
+
+@pytest.mark.parametrize("kind", ["move", "restore"])
+def test_global_reader_is_no_obstacle(cluster, kind: str) -> None:
+    reader = with_volume(cluster, replicas=None)
+    reader.task.container.mounts[0].read_only = True
+    cluster.create_service("logs", reader)
+    begin(cluster, kind, found=[back_up(cluster)], to_node="b")
+    work(cluster, until="install")
+    assert node_of(cluster, "logs") == "c"
+    work(cluster)
+    assert (node_of(cluster, "db"), len(cluster.running("logs"))) == ("b", 3)
+
+
+def test_emptied_volume_isnt_backed_up_at_once(cluster) -> None:
+    cluster.update_service("db", labelled(with_volume(cluster), BACKUP.label, "offsite"))
+    cluster.obey()
+    skip_hours(cluster, 24)
+    assert work(cluster)
+    choose(cluster, CHOOSE, "a")
+    assert not work(cluster)
+
+
+def test_cancelled_backup_is_no_problem_and_isnt_repeated(cluster) -> None:
+    cluster.update_service("db", labelled(database(cluster), BACKUP_SCHEDULE.label, "@yearly"))
+    cluster.request(transfers.cancel(cluster.store, begin(cluster, "backup"), "user"))
+    skip_hours(cluster, 2)
+    assert not work(cluster)
+    assert not list_problems(cluster)
+
+
+def test_few_of_many_due_backups_wait_in_the_store(cluster) -> None:
+    for name in map(str, range(30)):
+        cluster.create_service(name, labelled(with_volume(cluster, name), BACKUP.label, "offsite"))
+    cluster.obey()
+    skip_hours(cluster, 24)
+    assert len(cluster.store.rows(api.Transfer)) < 30
+    while work(cluster):
+        skip_hours(cluster, 0.01)
+    assert sum(row.backup.HasField("last") for row in cluster.store.rows(api.VolumeRecord)) == 30
+
+
+@pytest.mark.parametrize("availability", [api.NODE_AVAILABILITY_PAUSE, DRAIN])
+@pytest.mark.parametrize("kind", ["restore", "move"])
+def test_stopped_tasks_return_to_a_node_that_takes_no_new_ones(cluster, availability, kind) -> None:
+    backup = back_up(cluster)
+    spec = api.NodeSpec(availability=availability)
+    spec.drain.max_unavailable = 1
+    cluster.request(nodes.update(cluster.store, "a", 0, spec, frozenset(), "user"))
+    begin(cluster, kind, found=[backup])
+    work(cluster, until="install")
+    answer(cluster, *list_steps(cluster)["install"], error="it failed" if kind == "move" else "")
+    assert node_of(cluster, "db") == "a"
+
+
+def test_restore_replaces_a_volume_whose_task_has_yet_to_start(cluster) -> None:
+    cluster.create_service("new", with_volume(cluster, "new"))
+    begin(cluster, "restore", "new", [api.VolumeBackup(id="b", volumes=["new"])])
+    assert work(cluster)[-1] == "install"
+    assert cluster.running("new")[0].volumes[0].must_exist
+
+
+def test_replica_gets_anothers_backup_only_if_that_is_named(cluster) -> None:
+    cluster.create_service("pair", with_volume(cluster, "own", replicas=2))
+    cluster.obey()
+    found = [api.VolumeBackup(id="id", volumes=["own"], series="of b")]
+    with pytest.raises(InvalidRequest, match="other replicas"):
+        begin(cluster, "restore", "own", found, node="c")
+    begin(cluster, "restore", "own", found, node="c", backup_id="id")
+
+
+def test_backup_cant_name_any_number_of_volumes(cluster) -> None:
+    forged = api.VolumeBackup(id="b", volumes=["data", *map(str, range(1000))])
+    with pytest.raises(InvalidRequest, match="one by one"):
+        begin(cluster, "restore", found=[forged])
+
+
+def test_kept_volumes_come_back_together_and_from_one_node(cluster) -> None:
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, kept_id="k", volume="data")
+    kept = [api.KeptFolder(id="k", volumes=["data", "wal"], node_id=node) for node in "ab"]
+    row = transfers.new_restore_of_kept(cluster.store, request, "id", kept[:1])
+    assert (row.volumes, row.node_id, row.to_node_id) == (["data", "wal"], "a", "a")
+    with pytest.raises(InvalidRequest, match="on a, b"):
+        transfers.new_restore_of_kept(cluster.store, request, "id", kept)
+    request.as_name = "old"
+    row = transfers.new_restore_of_kept(cluster.store, request, "id", kept[:1])
+    assert (row.volumes, row.sources) == (["old"], ["data"])
+
+
+def test_volume_cant_be_removed_during_its_backup(cluster) -> None:
+    remove(cluster, "db")
+    begin(cluster, "backup")
+    with pytest.raises(InvalidRequest, match="volume backup --cancel data"):
+        volumes.check_free(cluster.store, [api.VolumePlace(name="data", node_id="a")])
+
+
+def test_restore_warns_of_an_anonymous_volume_without_a_service(cluster) -> None:
+    found = [api.VolumeBackup(id="b", volumes=[ANONYMOUS])]
+    key = begin(cluster, "restore", ANONYMOUS, found, origin="offsite/pg")
+    assert "No service will mount" in row_of(cluster, key).warning
+
+
+def test_task_of_a_paused_node_isnt_told_to_give_up_its_data(cluster) -> None:
+    back_up(cluster)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    stop_and_start(cluster, "db")
+    assert "volume move data" in cluster.pending("db")
+
+
+@pytest.mark.parametrize("source", ["d-{{.Node.ID}}", "d-{{.Node.Hostname}}"])
+def test_volume_isnt_restored_where_it_has_another_name(cluster, source: str) -> None:
+    assert start(cluster, "files", with_volume(cluster, source)) == "b"
+    backup = back_up(cluster, "d-b")
+    cluster.remove_node("b")
+    with pytest.raises(InvalidRequest, match="d-b by another name"):
+        begin(cluster, "restore", "d-b", [backup])
+
+
+@pytest.mark.parametrize("is_node_lost", [True, False])
+def test_volume_that_is_gone_is_restored_with_its_group(cluster, is_node_lost: bool) -> None:
+    backup = back_up(cluster)
+    if is_node_lost:
+        lose(cluster, "a")
+    choose(cluster, ABANDON)
+    assert row_of(cluster, begin(cluster, "restore", found=[backup])).volumes == ["data", "wal"]
+    work(cluster)
+    assert all(volume.must_exist for volume in cluster.running("db")[0].volumes)
+
+
+def test_advice_after_a_restore_names_only_what_is_still_lost(cluster) -> None:
+    found = [api.VolumeBackup(id="b", volumes=["data"])]
+    lose(cluster, "a")
+    begin(cluster, "restore", found=found)
+    work(cluster)
+    assert cluster.pending("db").endswith("`swarmctl volume abandon wal`.")
 
 
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
