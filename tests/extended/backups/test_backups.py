@@ -17,9 +17,7 @@ from tests.support.volumes.database import MARKER, Database, UnsoundError, check
 from tests.support.volumes.s3 import PASSWORD, S3, SECRET_KEY, serve_s3, target_command
 from tests.support.volumes.transfers import (
     await_end,
-    await_phase,
     check_logs,
-    find_volume,
     kill_daemon,
     limit_upload,
     needs_copy_programs,
@@ -161,9 +159,7 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
     (task,) = lab.wait_for_tasks("db", 1)
     with db.loaded() as load:
         with limit_upload(task.node, "20mbit"):
-            lab.swarmctl("volume backup --detach db_data")
-            transfer = await_phase(lab, api.TRANSFER_PHASE_COPYING)
-            until(lambda: is_uploading(lab), saying="the upload has begun")
+            transfer = start_upload(lab)
             kill_daemon(leader := lab.find_leader())
             leader.start_swarmd(lab.runtime)
         assert not await_end(lab, transfer.id).error
@@ -172,8 +168,10 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
         assert not await_end(lab, lab.client.transfers.list()[-1].transfer.id).error
 
         before = lab.swarmctl("volume backups -q db_data")
-        s3.kill()
-        assert "offsite" in refusal_of(lab, "volume backup db_data")
+        with limit_upload(task.node, "4mbit"):
+            transfer = start_upload(lab)
+            s3.kill()
+        assert "Can't reach backup target offsite" in await_end(lab, transfer.id).error
         assert "failed" in lab.swarmctl("volume ls")
         s3.start()
         assert lab.swarmctl("volume backups -q db_data") == before
@@ -192,19 +190,28 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
     check_nothing_leaks(lab, s3, tmp_path / "report.tar.gz")
 
 
-def is_uploading(lab: Lab) -> bool:
-    return "upload" in lab.client.transfers.list(with_progress=True)[-1].progress.activity
+def start_upload(lab: Lab) -> api.Transfer:
+    """Start a backup, and return it once restic has read some of the files."""
+
+    def is_uploading() -> bool:
+        progress = lab.client.transfers.list(with_progress=True)[-1].progress
+        return progress.activity == "uploading" and progress.done_bytes > 0
+
+    lab.swarmctl("volume backup --detach db_data")
+    until(is_uploading, saying="the upload has begun")
+    return lab.client.transfers.list()[-1].transfer
 
 
 def check_nothing_leaks(lab: Lab, s3: S3, report: Path) -> None:
-    marker = MARKER.encode()
-    assert files_containing(lab.nodes[-1].path(find_volume(lab, "db_wal").mountpoint), marker)
-    assert not files_containing(s3.folder, marker)
-    assert not files_containing(lab.nodes[1].path(STATE), marker)
+    def find_holders(text: str) -> list[str]:
+        search = f"grep -rlsF --devices=skip {text} {STATE} || true"
+        return [node.name for node in lab.nodes if node.shell(search)]
+
+    assert find_holders(MARKER) == ["n4"]
+    assert not files_containing(s3.folder, MARKER.encode())
     lab.swarmctl(f"diagnose --output {report}")
     with tarfile.open(report) as archive:
         texts = b"".join(file.read() for file in filter(None, map(archive.extractfile, archive)))
-    for secret in (PASSWORD.encode(), SECRET_KEY.encode()):
-        assert secret not in texts
-        for node in lab.nodes:
-            assert not files_containing(node.path(STATE), secret)
+    for secret in (PASSWORD, SECRET_KEY):
+        assert secret.encode() not in texts
+        assert not find_holders(secret)
