@@ -37,7 +37,7 @@ def copy_by_hand(lab: Lab, home: Node, other: Node) -> None:
     home.shell(f"tar -C {parent} -c {names} | busybox nc {other.address} {_PORT}")
     lab.swarmctl("volume ls")
     lab.swarmctl(f"volume choose --force --node {other.name} {names}")
-    lab.swarmctl("service scale -q db=1")
+    lab.swarmctl("service scale db=1")
     lab.swarmctl(f"volume rm --force --node {home.name} {names}")
 
 

@@ -17,6 +17,7 @@ from tests.support.volumes.s3 import target_command
 from tests.support.volumes.transfers import (
     await_end,
     check_logs,
+    check_no_node_went_down,
     find_folder,
     find_volume,
     limit_upload,
@@ -156,4 +157,4 @@ def test_transfer_ends_before_it_fills_the_disk(lab: Lab) -> None:
         return found.f_bavail * found.f_frsize
 
     until(lambda: count_free_bytes() > 150 << 20, saying="the partial copy is deleted")
-    assert "down" not in lab.swarmctl("events --since 1h --until 0s --filter type=node")
+    check_no_node_went_down(lab)

@@ -13,6 +13,7 @@ from tests.support.volumes.transfers import (
     await_end,
     await_phase,
     check_logs,
+    check_no_node_went_down,
     find_folder,
     find_volume,
     kill_daemon,
@@ -118,7 +119,6 @@ def test_drain_takes_the_database_and_its_reader_along() -> None:
         drain = f"node update --availability drain {home.name}"
         assert "--move-volumes" in refusal_of(lab, f"{drain} --max-unavailable 1")
         assert "--move-volumes" in lab.swarmctl(f"{drain} --plan 2>&1 || true")
-        events_before = lab.swarmctl("events --since 1h --until 0s --filter type=node")
 
         with database.loaded() as load, limit_upload(home, "200mbit"):
             print(lab.swarmctl(f"{drain} --move-volumes"))
@@ -130,7 +130,5 @@ def test_drain_takes_the_database_and_its_reader_along() -> None:
         assert (find_folder(lab, "db_data") / "other").stat().st_size == 1 << 30
         assert find_volume(lab, "idle").hostname != home.name
         until(lambda: len(lab.client.volumes.list().kept) == 2, saying="the old folders are kept")
-        # A late heartbeat would have made a node go down.
-        events = lab.swarmctl("events --since 1h --until 0s --filter type=node")
-        assert "down" not in events.removeprefix(events_before)
+        check_no_node_went_down(lab)
         check_logs(lab)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -78,3 +79,9 @@ def limit_upload(node: Node, rate: str) -> Generator[None]:
 def check_logs(lab: Lab) -> None:
     for node in lab.nodes:
         check_log(node.name, node.read_log())
+
+
+def check_no_node_went_down(lab: Lab) -> None:
+    """Fail if heartbeats were ever so late that the leader has given a node up."""
+    states = re.findall(r"\) is now (ready|down)", "".join(n.read_log() for n in lab.managers))
+    assert set(states) == {"ready"}
