@@ -208,6 +208,7 @@ swarmctl volume move orders
 # Forget a target. The backups in it stay
 swarmctl backup-target rm spare
 swarmctl service rm db
+until swarmctl volume rm --force orders; do sleep 1; done
 
 mkdir shop && cd shop
 cat >Dockerfile <<'END'
