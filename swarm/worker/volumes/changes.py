@@ -18,7 +18,7 @@ from _blake2 import blake2b
 from collections.abc import Iterator
 
 # These are the paths in the sandbox.
-VOLUME, COPY, WORK = "/volume", "/copy", "/work"
+VOLUME, COPY, WORK = "/.swarm/volume", "/.swarm/copy", "/.swarm/work"
 # These files are in WORK. A stamp is a digest of the path, inode, size and ctime of a file.
 STAMPS, NEW_STAMPS, CHANGED = "stamps", "stamps.new", "changed"
 

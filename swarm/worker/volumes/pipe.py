@@ -41,7 +41,7 @@ _RETRY_CODES = (
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.RESOURCE_EXHAUSTED,
 )
-_SOCKETS = "/pipes"
+_SOCKETS = "/.swarm/pipes"
 
 _Call = grpc.aio.StreamStreamCall[api.PipeRequest, api.PipeResponse]
 

@@ -26,7 +26,7 @@ from swarm.worker.volumes.sandbox import Ended, OnLine, Sandbox, printable
 
 # A backup has each volume in a folder below this one.
 VOLUMES = "/volumes"
-_RESTIC, _CACHE, _TARGET = "/restic", "/cache", "/target"
+_RESTIC, _CACHE, _TARGET = "/.swarm/restic", "/.swarm/cache", "/.swarm/target"
 _SFTP_REPOSITORY = "sftp:node:/repository"
 _EXIT_INCOMPLETE = 3
 _CHECKED_PART = "5%"

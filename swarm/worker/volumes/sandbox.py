@@ -66,7 +66,8 @@ def python_command(module: str, *arguments: str) -> list[str]:
 class Sandbox:
     """The folders and rights of a program."""
 
-    # These two map paths in the sandbox to files or folders of the machine.
+    # These two map paths in the sandbox to files or folders of the machine. A common path such as
+    # /work would hide the software if it is installed there, so most begin with /.swarm.
     read_only: Mapping[str, Path] = field(default_factory=dict[str, Path])
     writable: Mapping[str, Path] = field(default_factory=dict[str, Path])
     env: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)

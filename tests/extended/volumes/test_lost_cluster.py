@@ -1,11 +1,10 @@
 """One command brings a cluster back on a new machine, with its images and its data."""
 
-import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, start_lab
+from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, start_lab
 from tests.support.volumes.database import Database
 from tests.support.volumes.s3 import serve_s3, target_command
 from tests.support.volumes.transfers import needs_copy_programs, refusal_of
@@ -15,6 +14,8 @@ pytestmark = [needs_copy_programs, pytest.mark.timeout(600)]
 
 def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
     (tmp_path / "s3").mkdir()
+    (tmp_path / "passphrase").write_text("a long passphrase")
+    files = f"--passphrase-file {tmp_path}/passphrase {tmp_path}/swarm.backup"
     with start_lab(managers=1, workers=1) as lab, serve_s3(lab, tmp_path / "s3") as s3:
         lab.swarmctl(target_command(lab, "offsite", s3.location))
         database = Database(lab)
@@ -24,17 +25,15 @@ def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
         flags = f"{IMAGE_MOUNT} --env TASK_ID=1 --mount src=uploads,dst=/uploads"
         lab.swarmctl(f"service create -q --name unsaved {flags} {IMAGE}")
         # The state is older than the volumes' first backup, and doesn't know about it.
-        lab.swarmctl(f"cluster backup {_files_on(lab.outside.path(STATE))}")
+        lab.swarmctl(f"cluster backup {files}")
         with database.loaded() as load:
             commits = load.await_commit()
             lab.swarmctl("volume backup db_data")
-        for name in ("password", "swarm.backup"):
-            shutil.copy(lab.outside.path(STATE) / name, tmp_path)
         lab.swarmctl("service scale db=0")
 
     with start_lab(managers=1, workers=0) as lab, serve_s3(lab, tmp_path / "s3"):
         lab.swarmctl("leave --force")
-        error = refusal_of(lab, f"cluster restore --volumes {_files_on(tmp_path)}")
+        error = refusal_of(lab, f"cluster restore --volumes {files}")
 
         assert "uploads of" in error
         assert "db_data of" not in error
@@ -43,7 +42,3 @@ def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
         lab.swarmctl("volume abandon --force uploads")
         assert "No volume" in lab.swarmctl("volume restore --lost")
         lab.swarmctl("volume backup db_data")
-
-
-def _files_on(folder: Path) -> str:
-    return f"--passphrase-file {folder}/password {folder}/swarm.backup"
