@@ -42,9 +42,7 @@ def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int
             try:
                 view = _restore_group(client, volume, quiet=quiet)
             except SwarmError as error:
-                errors.append(
-                    f"{name_volumes([volume.name])} of {volume.hostname}: {error.message}"
-                )
+                errors.append(f"{name_volumes([volume.name])} of {volume.hostname}: {error.reason}")
             else:
                 restored |= {(name, volume.node_id) for name in view.transfer.volumes}
                 services += view.services

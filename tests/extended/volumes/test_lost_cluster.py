@@ -31,8 +31,9 @@ def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
             lab.swarmctl("volume backup db_data")
         lab.swarmctl("service scale db=0")
 
-    with start_lab(managers=1, workers=0) as lab, serve_s3(lab, tmp_path / "s3"):
-        lab.swarmctl("leave --force")
+    with start_lab(managers=1, workers=1) as lab, serve_s3(lab, tmp_path / "s3"):
+        for node in reversed(lab.nodes):
+            node.swarmctl("leave --force")
         error = refusal_of(lab, f"cluster restore --volumes {files}")
 
         assert "uploads of" in error
