@@ -8,8 +8,9 @@ from swarm import api
 from swarm.manager.core.scheduler.nodes import count_nodes, is_available
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes.records import get_record
-from swarm.model.tasks import is_desired_running
+from swarm.manager.core.volumes.holds import may_return
+from swarm.manager.core.volumes.records import get_record, records_of_task
+from swarm.model.tasks import data_of, is_desired_running
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation import control
 from swarm.simulation.containers import Volume
@@ -121,6 +122,11 @@ def _find_advice(cluster: Cluster, view: View) -> _Advice | None:
             if _is_open(view, node_id):
                 return name, node_id, api.VOLUME_ACTION_CHOOSE
     for task in filter(is_desired_running, view.tasks()):
+        # After a transfer, a task may stay on a draining node without a replacement that waits.
+        node = view.node(task.node_id)
+        if node is not None and not is_available(node) and may_return(view, data_of(task), node):
+            for record in records_of_task(view, task):
+                return record.name, node.id, api.VOLUME_ACTION_ABANDON
         for volume in task.volumes:
             if (
                 volume.must_exist
