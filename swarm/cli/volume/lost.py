@@ -46,8 +46,12 @@ def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int
             else:
                 restored |= {(name, volume.node_id) for name in view.transfer.volumes}
                 services += view.services
+                click.echo(transfers.describe_result(view))
     if errors:
-        again = "To try these volumes again, run `swarmctl volume restore --lost`."
+        again = (
+            "Restore each with `swarmctl volume restore VOLUME`, or all with --lost. If a volume "
+            "has no backup, `swarmctl volume abandon VOLUME` lets its service start without it."
+        )
         raise CliError("\n".join(["Some volumes weren't restored.", *errors, again]))
     # A service may depend on another one, so none is awaited before all have their data.
     return transfers.show_restart(client, services, quiet=quiet)

@@ -108,7 +108,7 @@ def _transfer_event(
     if not isinstance(change.old, api.Transfer):
         action = "create"
     elif has_ended(transfer) and not has_ended(change.old):
-        action = "failed" if transfer.error else "complete"
+        action = "cancelled" if transfer.cancelled else "failed" if transfer.error else "complete"
     else:
         return None
     attributes = {

@@ -40,7 +40,7 @@ from swarm.model.units import (
     join_names,
 )
 from swarm.model.updates import awaits_promotion, describe_canary, is_paused, was_rolled_back
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, short_volume_name
 
 # A reboot takes less than this, and nobody should be woken for one.
 NODE_PATIENCE_NS = NS_PER_MINUTE
@@ -239,7 +239,8 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
     target = backup_target_of(current_spec(view, service.id))
     if not target:
         return
-    if view.get_by_name(api.BackupTarget, target) is None:
+    found = view.get_by_name(api.BackupTarget, target)
+    if found is None:
         text = (
             f"Nothing is backed up, because the target {target} doesn't exist. Add it with "
             "`swarmctl backup-target add`."
@@ -252,6 +253,12 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
             f"has {describe_backup(row.backup, now_ns)}."
         )
         yield _problem("backup", text, 0, row.backup.attempted_at_ns)
+    for row in (row for row in rows if found is not None and row.node_id == found.node_id):
+        text = (
+            f"The {describe_volume(row.name)} can't be backed up, because the target {target} is "
+            f"on the same node. Run `swarmctl volume move {short_volume_name(row.name)}`"
+        )
+        yield _warning("backup", text, SERVICE_PATIENCE_NS)
     for row in (row for row in rows if row.backup.warning):
         text = (
             f"The {describe_volume(row.name)} was backed up, with a warning: {row.backup.warning}"

@@ -19,6 +19,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.networks import fixed_addresses_of
@@ -143,13 +144,17 @@ class Aftermath:
                 holders = join_names([self.after.node_name(node_id) for node_id in node_ids])
                 problem = f"its {describe_volume(name)} is only on {holders}."
                 record = records.get_record(self.before, name, node_ids[0]) or api.VolumeRecord()
-                return _stays_down(problem, self._advise_on_backup(record))
+                return _stays_down(problem, self._advise_on_backup(task, record))
         advice = explain.advice_for(self.after, self._nodes, task, ())
         return _stays_down("its data ties it to the lost node.", advice)
 
-    def _advise_on_backup(self, record: api.VolumeRecord) -> str:
+    def _advise_on_backup(self, task: api.Task, record: api.VolumeRecord) -> str:
         if is_folder(record.name):
             return f"Keep the data on a file server, or in a volume with backups, or {_ACCEPT}."
+        is_labelled = backup_target_of(records.current_spec(self.before, task.service_id))
+        if is_labelled and not record.backup.HasField("last"):
+            name = short_volume_name(record.name)
+            return f"It has no backup yet. Run `swarmctl volume backup {name}`, and then {_ACCEPT}."
         if not record.backup.HasField("last"):
             return f"It has no backup. Add the label {BACKUP.label}, and then {_ACCEPT}."
         target = self.before.get_by_name(api.BackupTarget, record.backup.target_name)

@@ -26,6 +26,7 @@ from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import holds, records
+from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.autoscaling import most_replicas
 from swarm.model.modes import is_per_node
@@ -89,6 +90,10 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
             search.locate_source(source)
     search.locate_own(list(records.anonymous_records(view, task)))
     affinity = search.affinity
+    target = view.get_by_name(api.BackupTarget, backup_target_of(search.spec))
+    if target is not None and target.node_id and not affinity.preferred_node_ids:
+        # A new volume couldn't be backed up if it were on its target's node.
+        affinity.preferred_node_ids = {info.node.id for info in nodes} - {target.node_id}
     if not (affinity.restricts or affinity.preferred_node_ids or affinity.has_transfer):
         return None
     anywhere = (info.node.id for info in nodes.find_matching(demand))

@@ -12,12 +12,14 @@ from swarm.manager.core.store import RowKey, StoreChange, View
 from swarm.manager.core.store.kinds import (
     by_involved_node,
     by_phase,
+    by_repository,
     by_writing_service,
 )
 from swarm.manager.core.transfers import backups, drains, phases
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.records import current_spec, record_id
+from swarm.model.transfers import is_running
 
 # Groups and cron expressions are slow to work out, and many backups are due at the same time.
 _DECISIONS_PER_PASS = 20
@@ -74,6 +76,8 @@ class Agenda:
             self._track_node(node_id, view)
             keys = (record_id(name, node_id) for name in transfer.volumes)
             self._dirty |= {(api.TABLE_VOLUME_RECORD, key): None for key in keys}
+        for key in by_repository(transfer):
+            self._mark_transfers(filter(is_running, view.find(api.Transfer, by_repository, key)))
         if transfer.target_id and transfer.phase > api.TRANSFER_PHASE_PREPARING:
             self._mark_waiting(view)  # A manager or the repository may be free now.
 

@@ -13,6 +13,7 @@ from swarm.manager.core.scheduler.explain import explain_rejection
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.transfers.turns import find_waiting_restores
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import (
     Group,
@@ -21,7 +22,7 @@ from swarm.manager.core.volumes.groups import (
     mounted_by,
 )
 from swarm.model.settings import SHARED_VOLUMES
-from swarm.model.transfers import is_in_place
+from swarm.model.transfers import is_in_place, is_running
 from swarm.model.volumes import describe_volume, writable_sources
 
 _REASONS_SHOWN = 3
@@ -116,6 +117,10 @@ def _check_target(view: View, transfer: api.Transfer) -> Iterator[str]:
             f"The target {target.name} is on {view.node_name(target.node_id)}, and would be lost "
             "together with the volume. Use another target, or run `swarmctl volume move`."
         )
+    if transfer.kind == api.TRANSFER_KIND_BACKUP and is_running(transfer):
+        for restore in find_waiting_restores(view, transfer):
+            if restore.backup.series == transfer.backup.series:
+                yield "It has given way to a restore, whose backup it could have expired."
     if transfer.phase == api.TRANSFER_PHASE_PREPARING:
         yield from _check_node(view, transfer.manager_node_id, "opens the repository")
 
@@ -154,7 +159,8 @@ def _check_destination(
         reasons = [_why_unfit(view, nodes, group, info) for info in others[:_REASONS_SHOWN]]
         yield f"No other node can take the data. {' '.join(reasons) or 'Add a node.'}"
         return
-    yield from _check_node(view, transfer.to_node_id, "gets the data")
+    for reason in _check_node(view, transfer.to_node_id, "gets the data"):
+        yield f"{reason} Run the command again without --to, and another node gets it."
     if is_in_place(transfer):
         return
     info = nodes.get(transfer.to_node_id)

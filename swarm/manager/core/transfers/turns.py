@@ -48,6 +48,14 @@ def choose_manager(view: View) -> str:
     return ""
 
 
+def find_waiting_restores(view: View, transfer: api.Transfer) -> Iterator[api.Transfer]:
+    """Yield the restores that wait for the transfer's repository."""
+    for key in by_repository(transfer):
+        for row in view.find(api.Transfer, by_repository, key):
+            if row.kind == api.TRANSFER_KIND_RESTORE and row.phase == api.TRANSFER_PHASE_WAITING:
+                yield row
+
+
 def _list_users(view: View, transfer: api.Transfer) -> Iterator[api.Task]:
     """Yield the tasks on the volumes. A restore leaves a node that is down to its old data."""
     for node_id in used_node_ids(transfer):
@@ -66,3 +74,5 @@ def _find_rivals(view: View, transfer: api.Transfer) -> Iterator[api.Transfer]:
             yield from running
     for key in by_repository(transfer):
         yield from filter(is_running, view.find(api.Transfer, by_repository, key))
+    if transfer.kind == api.TRANSFER_KIND_BACKUP:
+        yield from find_waiting_restores(view, transfer)

@@ -61,7 +61,10 @@ def find_target(view: View, name: str) -> api.BackupTarget:
     found = [row for row in targets if name in ("", row.name)]
     if len(found) > 1:
         names = ", ".join(sorted(row.name for row in found))
-        raise InvalidRequest(f"Say which backup target to use. There are {names}.")
+        raise InvalidRequest(
+            f"The volume has no backup target of its own. Name one of {names}, with --to for a "
+            "backup or with --from for a restore."
+        )
     if not found:
         raise InvalidRequest(
             f"There is no backup target{f' {name}' if name else ''}. Add it with `swarmctl "

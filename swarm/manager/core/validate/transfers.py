@@ -1,6 +1,6 @@
 """Validate requests to back up, restore or move a volume, and to cancel that."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -30,7 +30,7 @@ from swarm.model.transfers import (
     name_volumes,
     used_node_ids,
 )
-from swarm.model.units import join_names
+from swarm.model.units import join_names, truncate_id
 from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder, short_volume_name
 
 # A node can write any names into its repository, and the leader works on each of them.
@@ -188,15 +188,9 @@ def new_restore(
         backup=backup,
     )
     transfer.backup.volumes[:] = sorted(transfer.sources)
-    if lacking := sorted({*replaced.group.volumes} - {*names, replaced.name}):
-        transfer.warning = (
-            f"Tasks also mount {name_volumes(lacking)}, which this restore leaves as it is."
-        )
-    elif unowned := [name for name in names if _is_unowned(view, name)]:
-        transfer.warning = (
-            f"No service will mount the {describe_volume(unowned[0])}. Deploy the service, and "
-            "then restore its own anonymous volume from this backup."
-        )
+    is_chosen = bool(request.backup_id)
+    doubts = () if is_chosen else _list_alternatives(subject, backup, found, target.name)
+    transfer.warning = " ".join([*doubts, *_list_gaps(replaced, names)])
     node = view.node(transfer.node_id)
     to_node_id = node.id if node is not None and not is_down(node) else ""
     if request.to_node:
@@ -292,6 +286,32 @@ def _choose_backup(
             f"Add the ID of one from `swarmctl volume backups --from {origin}`."
         )
     return (own or fitting)[-1]
+
+
+def _list_alternatives(
+    subject: Subject, backup: api.VolumeBackup, found: Sequence[api.VolumeBackup], target_name: str
+) -> Iterator[str]:
+    """Yield a warning for each backup that the user may have meant instead of this one."""
+    others = [one for one in found if one.series != backup.series and subject.source_in(one)]
+    if others and not subject.has_siblings:
+        yield (
+            f"An earlier volume of this name has backups too, and its last one is "
+            f"{truncate_id(others[-1].id)}. If this volume has started empty, restore that one."
+        )
+    status = (subject.record or api.VolumeRecord()).backup
+    if status.target_name != target_name and status.last.taken_at_ns > backup.taken_at_ns:
+        yield f"There is a newer backup in another target. For it, add --from {status.target_name}."
+
+
+def _list_gaps(replaced: Subject, names: Sequence[str]) -> Iterator[str]:
+    """Yield warnings if the restored volumes aren't those that tasks mount."""
+    if lacking := sorted({*replaced.group.volumes} - {*names, replaced.name}):
+        yield f"Tasks also mount {name_volumes(lacking)}, which this restore leaves as it is."
+    elif unowned := [name for name in names if _is_unowned(replaced.view, name)]:
+        yield (
+            f"No service will mount the {describe_volume(unowned[0])}. Deploy the service, and "
+            "then restore its own anonymous volume from this backup."
+        )
 
 
 def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> dict[str, str]:

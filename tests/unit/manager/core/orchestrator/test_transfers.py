@@ -327,6 +327,32 @@ def test_restore_stops_the_tasks_only_after_the_download(cluster) -> None:
     assert node_of(cluster, "db") == "a"
 
 
+def test_no_backup_expires_what_a_restore_waits_for(cluster) -> None:
+    oldest = back_up(cluster)
+    running = begin(cluster, "backup")
+    work(cluster, until="back_up")
+    begin(cluster, "backup")
+    begin(cluster, "restore", found=[oldest], as_name="yesterday")
+    assert "given way" in row_of(cluster, running).error
+    done = work(cluster)
+    assert done.index("download") < done.index("back_up")
+
+
+def test_restore_names_the_backup_of_an_earlier_volume(cluster) -> None:
+    empty = back_up(cluster)
+    lost = api.VolumeBackup(id="with-orders", volumes=empty.volumes, series="earlier")
+    assert "with-orders" in row_of(cluster, begin(cluster, "restore", found=[lost, empty])).warning
+
+
+def test_new_volume_avoids_the_node_of_its_target(cluster) -> None:
+    add_target(cluster, "node:b", "near")
+    spec = labelled(with_volume(cluster, "files"), BACKUP.label, "near")
+    assert start(cluster, "files", spec) == "c"
+    begin(cluster, "move", "files", to_node="b")
+    work(cluster)
+    assert "on the same node" in list_problems(cluster)[0]
+
+
 def test_restore_replaces_a_lost_node_whose_return_starts_nothing(cluster) -> None:
     backup = back_up(cluster)
     lose(cluster, "a")
