@@ -41,7 +41,7 @@ _RETRY_CODES = (
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.RESOURCE_EXHAUSTED,
 )
-_SOCKETS = "/.swarm/pipes"
+SOCKETS = "/.swarm/pipes"
 
 _Call = grpc.aio.StreamStreamCall[api.PipeRequest, api.PipeResponse]
 
@@ -51,12 +51,12 @@ class Pipes:
 
     def __init__(self, process: Process, sockets: Path) -> None:
         self._process = process
-        self.read_only = {_SOCKETS: sockets}
+        self.read_only = {SOCKETS: sockets}
 
     @staticmethod
     def command(name: str) -> list[str]:
         """Return the command that opens a pipe, and connects it to its stdin and stdout."""
-        return python_command("swarm.worker.volumes.relay", f"{_SOCKETS}/{name}")
+        return python_command("swarm.worker.volumes.relay", f"{SOCKETS}/{name}")
 
     async def wait(self) -> bool:
         """Wait until the other node has synced what it got. Return False if rsync skipped files.

@@ -16,7 +16,7 @@ from swarm.host.background import Background
 from swarm.host.sockets.unix_path import short_path
 from swarm.worker.runtime.port import Runtime
 from swarm.worker.volumes import backup
-from swarm.worker.volumes.pipe import Pipes
+from swarm.worker.volumes.pipe import SOCKETS, Pipes
 from swarm.worker.volumes.restic import Restic
 from swarm.worker.volumes.sandbox import Sandbox
 from swarm.worker.volumes.sftp import SFTP_SERVER
@@ -69,7 +69,7 @@ class _LocalPipes(Pipes):
     """Leads to an sftp-server on this machine, without gRPC in between."""
 
     def __init__(self, sockets: Path) -> None:
-        self.read_only = {"/pipes": sockets}
+        self.read_only = {SOCKETS: sockets}
 
     async def wait(self) -> bool:
         return True
