@@ -210,6 +210,11 @@ def ellipsis(text: str, width: int) -> str:
     return text[:kept] + "…"
 
 
+def blank_unprintable(text: str) -> str:
+    """Replace control characters with spaces, so that the text can't control a terminal."""
+    return "".join(char if char.isprintable() else " " for char in text)
+
+
 def join_names(names: Sequence[str], shown: int = 5, separator: str = ", ") -> str:
     """Return a text such as "a, b, c and 4 more"."""
     more = f" and {len(names) - shown} more" if len(names) > shown else ""

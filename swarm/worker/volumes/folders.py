@@ -36,6 +36,7 @@ from swarm.worker.runtime.oci.root import sync_file_system
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeFailed
 from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.sandbox import check_root
 
 _T = TypeVar("_T")
 _NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}")
@@ -277,7 +278,7 @@ class Folders:
                 kind=api.DISK_ITEM_KIND_VOLUME,
                 name=f"{name_volumes(kept.volumes)} (kept as {kept.id})",
                 size_bytes=await asyncio.to_thread(tree_bytes, folder),
-                in_use=True,  # No prune removes it.
+                in_use=True,  # Pruning never removes a kept folder.
             )
             for kept, folder in await self._read_kept()
         ]
@@ -335,11 +336,6 @@ def check_name(name: str) -> str:
     if not _NAME.fullmatch(name):
         raise StepFailed(f"{name[:80]!r} is not a valid name.")
     return name
-
-
-def check_root() -> None:
-    if os.geteuid() != 0:
-        raise StepFailed("swarmd must run as root to back up, restore or move volumes.")
 
 
 def fingerprint(folder: Path) -> str:

@@ -25,9 +25,9 @@ from swarm.security.roles import Caller
 from swarm.worker.measuring import Context
 from swarm.worker.runtime.oci.root import sync_file_system
 from swarm.worker.volumes import rsync
-from swarm.worker.volumes.folders import Folders, check_name, check_root, fingerprint
+from swarm.worker.volumes.folders import Folders, check_name, fingerprint
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
-from swarm.worker.volumes.sandbox import Sandbox, disk_full, is_disk_full, printable
+from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, is_disk_full, printable
 from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
 
 # A caller has this long to name its program, and to hang up after the program's end.

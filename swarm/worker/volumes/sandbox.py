@@ -25,6 +25,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
 from swarm.images.room import reserve_bytes
 from swarm.model.limits import reserved_inodes
+from swarm.model.units import blank_unprintable
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.volumes.outcome import StepFailed
@@ -124,8 +125,7 @@ class Sandbox:
         They also die with the agent. Raise StepFailed if the agent isn't root, if a program is
         missing, or if the program was ended because of a full disk.
         """
-        if os.geteuid() != 0:
-            raise StepFailed("swarmd must run as root to back up, restore or move volumes.")
+        check_root()
         command = self._build_command(find_program(argv[0]), argv[1:])
         self._check_disks()
         started: list[tuple[Process, ProcessId | None]] = []
@@ -202,6 +202,11 @@ class Sandbox:
                 raise
 
 
+def check_root() -> None:
+    if os.geteuid() != 0:
+        raise StepFailed("swarmd must run as root to back up, restore or move volumes.")
+
+
 def is_disk_full(folder: Path) -> bool:
     """Return True if the folder's disk has only its reserve left."""
     disk = os.statvfs(folder)
@@ -217,8 +222,7 @@ def disk_full(folder: Path) -> StepFailed:
 
 def printable(line: bytes) -> str:
     """Return the start of a line that a program has written, without control characters."""
-    text = line[:_ERROR_LINE_BYTES_MAX].decode(errors="replace").strip()
-    return "".join(each if each.isprintable() else " " for each in text)
+    return blank_unprintable(line[:_ERROR_LINE_BYTES_MAX].decode(errors="replace").strip())
 
 
 async def _read_lines(stream: asyncio.StreamReader, on_line: OnLine, end: bytes = b"\n") -> None:

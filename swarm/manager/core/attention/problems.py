@@ -35,6 +35,7 @@ from swarm.model.units import (
     NS_PER_HOUR,
     NS_PER_MINUTE,
     NS_PER_SECOND,
+    blank_unprintable,
     ellipsis,
     human_duration,
     join_names,
@@ -134,7 +135,7 @@ def _about(
         problem.id = f"{problem.id}:{key}"
         problem.subject, problem.subject_id, problem.name, problem.stack = subject, key, name, stack
         # Nodes and containers write parts of the text, and must not control the reader's terminal.
-        problem.text = "".join(c if c.isprintable() else " " for c in problem.text)
+        problem.text = blank_unprintable(problem.text)
     return filled
 
 

@@ -9,14 +9,14 @@ from swarm.manager.core.store import Draft
 from swarm.manager.core.volumes import records
 from swarm.model.limits import TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
-from swarm.model.units import ellipsis
+from swarm.model.units import blank_unprintable, ellipsis
 
 _BACKUP_ID_LENGTH = 64
 
 
 def as_text(text: str) -> str:
     """Shorten a text that a node has written, so that it can't control a user's terminal."""
-    return ellipsis("".join(c if c.isprintable() else " " for c in text), TRANSFER_ERROR_MAX)
+    return ellipsis(blank_unprintable(text), TRANSFER_ERROR_MAX)
 
 
 def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int) -> None:
