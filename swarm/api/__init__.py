@@ -33,4 +33,5 @@ from swarm.api.v1.task_pb2 import *
 from swarm.api.v1.transfer_pb2 import *
 from swarm.api.v1.types_pb2 import *
 from swarm.api.v1.usage_pb2 import *
+from swarm.api.v1.user_pb2 import *
 from swarm.api.v1.volume_pb2 import *

@@ -13,11 +13,9 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option, list_option
 from swarm.cli.framework.run import run
 from swarm.cli.framework.session import Session
-from swarm.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE
 
 _GROUPS = (
     lazy_group("backup-target", "volume.targets", "Manage where volumes are backed up to"),
-    lazy_group("cert", "cluster.cert", "Manage administrators' certificates"),
     lazy_group("cluster", "cluster.backup", "Back up and restore the cluster"),
     lazy_group("compose", "compose.group", "Define and run multi-container applications"),
     lazy_group("config", "secrets_configs", "Manage Swarm configs"),
@@ -37,9 +35,11 @@ _GROUPS = (
     lazy_group("swarm", "cluster.group", "Manage Swarm"),
     lazy_group("system", "cluster.system", "Manage the cluster"),
     lazy_group("task", "service.task", "Manage Swarm tasks"),
+    lazy_group("user", "user", "Manage users and their tokens"),
     lazy_group("volume", "volume.group", "Manage volumes"),
 )
 _VERBS = (
+    lazy_verb("audit", "audit:audit", "Show who did what, and what was refused"),
     lazy_verb("build", "image.build:build", "Build an image from a Dockerfile"),
     lazy_verb(
         "diagnose",
@@ -75,6 +75,7 @@ _VERBS = (
     lazy_verb("tag", "image.group:tag", "Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE"),
     lazy_verb("ui", "cluster.ui:ui", "Watch and change the cluster in your browser"),
     lazy_verb("version", "cluster.system:version", "Show the Swarm version information"),
+    lazy_verb("whoami", "user:whoami", "Show your user, its rights and its token"),
     *(verb for verb in CONTAINER_VERBS if verb.name not in ("inspect", "ls", "prune", "rm")),
 )
 _DOCKER_VERBS = (
@@ -82,7 +83,9 @@ _DOCKER_VERBS = (
     "manifest", "pause", "plugin", "rename", "search",
     "trust", "unpause", "update",
 )  # fmt: skip
-_DOCKER_FLAGS = ("--config", "--debug", "-D", "--log-level", "-l")
+_DOCKER_FLAGS = (
+    "--config", "--debug", "-D", "--log-level", "-l", "--tlscacert", "--tlscert", "--tlskey",
+)  # fmt: skip
 
 
 @click.group(
@@ -104,9 +107,6 @@ _DOCKER_FLAGS = ("--config", "--debug", "-D", "--log-level", "-l")
     'and default context set with "swarmctl context use")',
 )
 @docker_bool_option("--tls", help="Use TLS (always on)", default=True)
-@click.option("--tlscacert", type=STRING, help="Trust certs signed only by this CA")
-@click.option("--tlscert", type=STRING, help="Path to TLS certificate file")
-@click.option("--tlskey", type=STRING, help="Path to TLS key file")
 @docker_bool_option("--tlsverify", help="Use TLS and verify the remote (always on)", default=True)
 @docker_bool_option("--version", "-v", help="Print version information and quit")
 @click.pass_context
@@ -115,9 +115,6 @@ def cli(
     host: tuple[str, ...],
     context: str | None,
     tls: bool,
-    tlscacert: str | None,
-    tlscert: str | None,
-    tlskey: str | None,
     tlsverify: bool,
     version: bool,
 ) -> None:
@@ -133,8 +130,7 @@ def cli(
         raise CliError("Connections to managers always use TLS. You can't switch it off.", 125)
     if host and context:
         raise CliError("conflicting options: cannot specify both --host and --context")
-    files = {CA_FILE: tlscacert or "", CERT_FILE: tlscert or "", KEY_FILE: tlskey or ""}
-    session = Session(host, files, context=context or "")
+    session = Session(host, context=context or "")
     ctx.obj = session
     ctx.call_on_close(session.close)
 

@@ -2,9 +2,24 @@
 
 from typing import TYPE_CHECKING
 
-from swarm.client.errors import AmbiguousError, InUseError, NotFoundError, OutdatedError, SwarmError
+from swarm.client.errors import (
+    AmbiguousError,
+    InUseError,
+    NotFoundError,
+    OutdatedError,
+    RefusedError,
+    SwarmError,
+)
 
-__all__ = ["AmbiguousError", "Client", "InUseError", "NotFoundError", "OutdatedError", "SwarmError"]
+__all__ = [
+    "AmbiguousError",
+    "Client",
+    "InUseError",
+    "NotFoundError",
+    "OutdatedError",
+    "RefusedError",
+    "SwarmError",
+]
 
 if TYPE_CHECKING:
     from swarm.client.client import Client

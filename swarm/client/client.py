@@ -16,7 +16,7 @@ from typing import Any, Generic, Self, TypeVar
 from swarm import api
 from swarm.client.connection import Connection, retry_on_conflict
 from swarm.client.contexts import find_managers
-from swarm.client.endpoints import Certificates, Endpoint
+from swarm.client.endpoints import Endpoint
 from swarm.client.errors import SwarmError
 from swarm.model.acting import claimed_name
 
@@ -44,14 +44,14 @@ class Client(Connection):
     def __init__(
         self,
         endpoints: Sequence[Endpoint],
-        certificates: Certificates | None = None,
+        credentials: api.Credentials | None = None,
         *,
         short_lived: bool = False,
         acts_for: str = "",
         **timeouts: float,
     ) -> None:
         super().__init__(
-            endpoints, certificates, short_lived=short_lived, acts_for=acts_for, **timeouts
+            endpoints, credentials, short_lived=short_lived, acts_for=acts_for, **timeouts
         )
         self.services = Services(self, "Service")
         self.tasks = Tasks(self)
@@ -67,6 +67,7 @@ class Client(Connection):
         self.backup_targets = BackupTargets(self)
         self.transfers = Transfers(self)
         self.channels = Channels(self, "Channel")
+        self.users = Users(self, "User")
         self.cluster = Cluster(self)
         self.daemon = Daemon(self)
 
@@ -77,19 +78,16 @@ class Client(Connection):
         *,
         hosts: Sequence[str] = (),
         context: str = "",
-        certificate_files: Mapping[str, str] | None = None,
         short_lived: bool = False,
     ) -> Self:
         """Return a client for the cluster that swarmctl would connect to.
 
         `hosts` and `context` correspond to the `-H` and `--context` flags.
         """
-        endpoints, certificates = find_managers(
-            environment, hosts, context, certificate_files or {}
-        )
+        endpoints, credentials = find_managers(environment, hosts, context)
         is_remote = not any(endpoint.is_unix for endpoint in endpoints)
-        acts_for = claimed_name(environment, has_certificate=is_remote)
-        return cls(endpoints, certificates, short_lived=short_lived, acts_for=acts_for)
+        acts_for = claimed_name(environment, has_token=is_remote)
+        return cls(endpoints, credentials, short_lived=short_lived, acts_for=acts_for)
 
 
 class _Calls:
@@ -213,6 +211,50 @@ class Channels(Collection[api.Channel]):
         return self._connection.call_once(
             lambda s: s.control.TestChannel(request, _SEND_TIMEOUT_S), current=True
         ).hostname
+
+
+class Users(Collection[api.User]):
+    """Users and their tokens. A token's key is made here, and never reaches a manager."""
+
+    def create(self, spec: api.UserSpec, *, lifetime_ns: int = 0, description: str = "") -> str:
+        """Create a user, and return a first token. It lasts a year unless `lifetime_ns` is set."""
+        return self._issue_token("CreateUser", lifetime_ns, description, spec=spec)
+
+    def update(self, user_id: str, version: int, spec: api.UserSpec) -> api.User:
+        return self._call("UpdateUser", user_id=user_id, version=version, spec=spec).user
+
+    def create_token(self, reference: str, *, lifetime_ns: int = 0, description: str = "") -> str:
+        """Return another token of a user."""
+        return self._issue_token("CreateToken", lifetime_ns, description, reference=reference)
+
+    def remove_token(self, token_id: str) -> None:
+        self._call("RemoveToken", reference=token_id)
+
+    def get_caller(self) -> api.GetCallerResponse:
+        """Return who the managers take this client for, and its rights."""
+        return self._call("GetCaller")
+
+    def audit(self, request: api.AuditRequest) -> Iterator[api.AuditResponse]:
+        """Stream audit records. `request` is updated in place to resume after a failover."""
+        for response in self._connection.follow(lambda s: s.control.Audit, request):
+            request.after_number = response.last_number
+            request.ClearField("tail")
+            yield response
+
+    def _issue_token(
+        self, method: str, lifetime_ns: int, description: str, /, **fields: object
+    ) -> str:
+        # These imports are slow, and most commands don't need them.
+        from swarm.security.certificates import create_request
+        from swarm.security.user_tokens import format_token
+
+        keys = create_request()
+        token = api.TokenRequest(
+            csr_pem=keys.csr_pem, lifetime_ns=lifetime_ns, description=description
+        )
+        credentials: api.Credentials = self._call(method, token=token, **fields).credentials
+        credentials.key_pem = keys.key_pem
+        return format_token(credentials)
 
 
 class Tasks(_Calls):
@@ -485,11 +527,6 @@ class Cluster(_Calls):
         """Return the key that unlocks restarted managers, or "" if autolock is off."""
         request = api.UnlockKeyRequest(rotate=rotate)
         return self._connection.call(lambda s: s.control.UnlockKey, request).unlock_key
-
-    def create_certificate(
-        self, request: api.CreateAdminCertificateRequest
-    ) -> api.CreateAdminCertificateResponse:
-        return self._connection.call(lambda s: s.control.CreateAdminCertificate, request)
 
     def plan(self, changes: Iterable[api.PlannedChange]) -> api.PlanResponse:
         """Return what the changes would do, without applying them."""

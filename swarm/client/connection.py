@@ -18,23 +18,28 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from swarm.api.v1 import control_pb2, daemon_pb2
 from swarm.client.channels import CallError, Channel, StatusCode, Stub
 from swarm.client.channels.light import LightChannel
-from swarm.client.endpoints import SYSTEM_SOCKET, Certificates, Endpoint
+from swarm.client.endpoints import SYSTEM_SOCKET, Endpoint
 from swarm.client.errors import (
     AmbiguousError,
     InUseError,
+    InvalidTokenError,
     NotFoundError,
     OutdatedError,
     OutdatedPlanError,
+    RefusedError,
     SwarmError,
     UnavailableError,
     UnusableEndpointError,
     WorkerNodeError,
 )
+from swarm.client.tokens import find_token_problem
+from swarm.model.acting import Visitor
 from swarm.model.rejections import IMAGE_CONFLICT, NOT_A_MANAGER, ON_A_WORKER, VOLUME_IN_USE
 
 if TYPE_CHECKING:
     import grpc
 
+    from swarm import api
     from swarm.api.v1.control_pb2_grpc import ControlStub
     from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 
@@ -95,7 +100,7 @@ class Connection:
     def __init__(
         self,
         endpoints: Sequence[Endpoint],
-        certificates: Certificates | None = None,
+        credentials: api.Credentials | None = None,
         *,
         deadline_s: float = DEADLINE_S,
         attempt_s: float = _ATTEMPT_S,
@@ -103,11 +108,12 @@ class Connection:
         acts_for: str = "",
     ) -> None:
         self.endpoints = list(endpoints)
-        self._certificates = certificates
+        self._credentials = credentials
         self._deadline_s = deadline_s
         self._attempt_s = attempt_s
         self._short_lived = short_lived
         self._acts_for = acts_for
+        self._acts_as: Visitor | None = None
         self._accepts_local = False
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
@@ -127,22 +133,29 @@ class Connection:
             stubs.channel.close()
 
     def clone(
-        self, endpoints: Sequence[Endpoint] = (), *, acts_for: str = "", accepts_local: bool = False
+        self,
+        endpoints: Sequence[Endpoint] = (),
+        *,
+        acts_for: str = "",
+        acts_as: Visitor | None = None,
+        accepts_local: bool = False,
     ) -> Self:
         """Return a copy of this client that can be closed independently.
 
         The copy opens its own channels, to `endpoints` if they are given. Otherwise it starts with
         the manager that last responded. Managers record `acts_for` as an author of its changes.
+        With `acts_as`, the copy has only that person's rights. Only an admin may use it.
         With `accepts_local`, a worker's socket answers for the containers of its own node.
         """
         other = type(self)(
             endpoints or self.endpoints,
-            self._certificates,
+            self._credentials,
             deadline_s=self._deadline_s,
-            short_lived=self._short_lived and not (acts_for or accepts_local),
+            short_lived=self._short_lived and not (acts_for or acts_as or accepts_local),
             acts_for=acts_for or self._acts_for,
         )
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
+        other._acts_as = acts_as or self._acts_as  # noqa: SLF001
         other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
         return other
 
@@ -287,19 +300,18 @@ class Connection:
 
         from swarm.client.channels.full import FullChannel
 
-        if endpoint.is_unix:
-            return FullChannel(
-                endpoint.target, acts_for=self._acts_for, accepts_local=self._accepts_local
-            )
-        if self._certificates is None:
+        if not endpoint.is_unix and self._credentials is None:
             raise UnusableEndpointError(
-                f"Connecting to {endpoint.name} needs a certificate. Create one on a manager with "
-                "`swarmctl cert create`, copy the folder here, and set SWARM_CERT_PATH to it."
+                f"Connecting to {endpoint.name} needs a token. Create one on a manager with "
+                "`swarmctl user create`, and set SWARM_TOKEN to it."
             )
-        try:
-            return FullChannel(endpoint.target, self._certificates.read(), self._acts_for)
-        except SwarmError as error:
-            raise UnusableEndpointError(error.message) from error
+        return FullChannel(
+            endpoint.target,
+            None if endpoint.is_unix else self._credentials,
+            self._acts_for,
+            acts_as=self._acts_as,
+            accepts_local=self._accepts_local and endpoint.is_unix,
+        )
 
     def _next_endpoint(self) -> None:
         self._current = (self._current + 1) % len(self.endpoints)
@@ -319,13 +331,13 @@ class Connection:
             )
         if clock := _clock_problem(endpoints, error.details):
             return SwarmError(f"Cannot connect to swarmd at {names}: {clock}. Set the right time.")
-        shown = None if all(endpoint.is_unix for endpoint in endpoints) else self._certificates
-        if shown is not None and (problem := shown.find_problem()):
-            return SwarmError(f"Cannot connect to swarmd at {names}: {problem}")
+        is_remote = not all(endpoint.is_unix for endpoint in endpoints)
+        if is_remote and self._credentials and (problem := find_token_problem(self._credentials)):
+            return InvalidTokenError(problem)
         if "handshake" in details or "certificate" in details:
-            which = f"{shown.cert} or {shown.ca}" if shown is not None else "a certificate"
-            return SwarmError(
-                f"Cannot connect to swarmd at {names}: {which} belongs to another cluster."
+            return InvalidTokenError(
+                f"Cannot connect to swarmd at {names}. Your token belongs to another cluster. Ask "
+                "an admin for a new one."
             )
         if unusable is not None:
             hint = unusable.message
@@ -406,6 +418,10 @@ def from_rpc_error(error: CallError) -> SwarmError:
             return InUseError(f"Error response from daemon: {details}")
         case StatusCode.FAILED_PRECONDITION if details == ON_A_WORKER:
             return WorkerNodeError(f"Error response from daemon: {details}")
+        case StatusCode.PERMISSION_DENIED:
+            return RefusedError(f"Error response from daemon: {details}")
+        case StatusCode.UNAUTHENTICATED:
+            return InvalidTokenError(f"Error response from daemon: {details}")
         case StatusCode.ABORTED:
             return OutdatedError(f"Error response from daemon: {details}")
         case StatusCode.OUT_OF_RANGE:

@@ -1,6 +1,6 @@
-"""Contexts: named clusters, each with manager addresses and a client certificate.
+"""Chooses the cluster to talk to, from flags, variables and contexts.
 
-Each context is a folder in `~/.swarm/contexts` that holds copies of the certificate files.
+A context is a named cluster. It is a folder in `~/.swarm/contexts` with addresses and a token.
 """
 
 from __future__ import annotations
@@ -9,60 +9,62 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from swarm.client.endpoints import (
-    CA_FILE,
-    CERT_FILE,
-    KEY_FILE,
-    Certificates,
-    Endpoint,
-    default_endpoint,
-    find_certificates,
-    parse_endpoints,
-    user_config_dir,
-)
+from swarm.client.endpoints import Endpoint, default_endpoint, parse_endpoints, user_config_dir
 from swarm.client.errors import SwarmError
+from swarm.client.tokens import read_token
+
+if TYPE_CHECKING:
+    from swarm import api
 
 DEFAULT = "default"
 NAME_PATTERN = r"[a-zA-Z0-9][a-zA-Z0-9_.+-]+"
 META_FILE = "context.json"
+TOKEN_FILE = "token"  # noqa: S105 - the name of a file
 
 
 class Context(NamedTuple):
-    """A saved context. `files` maps names such as "ca.pem" to the paths of those files."""
+    """A saved context. If it has no `hosts`, the token's addresses are used."""
 
     name: str
     description: str
     hosts: tuple[str, ...]
-    files: Mapping[str, str]
+    token: str
 
 
 def find_managers(
-    environment: Mapping[str, str],
-    hosts: Sequence[str],
-    context_name: str,
-    files: Mapping[str, str],
-) -> tuple[list[Endpoint], Certificates | None]:
-    """Return the endpoints and certificate to use. `hosts` and `files` override the context."""
-    if not hosts:
-        name = context_name or current_name(environment)
-        if name == DEFAULT:
-            hosts = [environment.get("SWARM_HOST", "")]
-        else:
-            context = load(environment, name)
-            hosts = context.hosts
-            files = {**context.files, **{file: path for file, path in files.items() if path}}
-    endpoints = parse_endpoints(hosts) or [default_endpoint(environment)]
-    return endpoints, find_certificates(environment, files)
+    environment: Mapping[str, str], hosts: Sequence[str] = (), context_name: str = ""
+) -> tuple[list[Endpoint], api.Credentials | None]:
+    """Return the endpoints and the token to use. `hosts` override all other addresses."""
+    name = context_name or (DEFAULT if hosts else current_name(environment))
+    if name == DEFAULT:
+        token = _token_variable(environment)
+        credentials = read_token(token, "SWARM_TOKEN") if token else None
+        endpoints = parse_endpoints([environment.get("SWARM_HOST", "")])
+    else:
+        context = load(environment, name)
+        credentials = read_token(context.token, f"context {name}") if context.token else None
+        endpoints = parse_endpoints(context.hosts)
+    if credentials is not None:
+        # A socket would give an admin's rights to somebody who expects the token's.
+        remote = [endpoint for endpoint in endpoints if not endpoint.is_unix]
+        endpoints = remote or parse_endpoints(credentials.manager_addresses)
+    return parse_endpoints(hosts) or endpoints or [default_endpoint(environment)], credentials
+
+
+def _token_variable(environment: Mapping[str, str]) -> str:
+    """Return SWARM_TOKEN, unless it is a join token. Many scripts for Docker use it for that."""
+    token = environment.get("SWARM_TOKEN", "").strip()
+    return "" if token.startswith("SWMTKN-") else token
 
 
 def current_name(environment: Mapping[str, str]) -> str:
     """Return the name of the active context.
 
-    SWARM_HOST overrides SWARM_CONTEXT, which overrides the choice made with `context use`.
+    SWARM_HOST and SWARM_TOKEN override SWARM_CONTEXT, which overrides `context use`.
     """
-    if environment.get("SWARM_HOST"):
+    if environment.get("SWARM_HOST") or _token_variable(environment):
         return DEFAULT
     if named := environment.get("SWARM_CONTEXT"):
         return named
@@ -79,18 +81,14 @@ def load(environment: Mapping[str, str], name: str) -> Context:
         if not re.fullmatch(NAME_PATTERN, name):
             raise FileNotFoundError
         meta = cast("Mapping[str, Any]", json.loads((folder / META_FILE).read_bytes()))
+        token = (folder / TOKEN_FILE).read_text() if (folder / TOKEN_FILE).exists() else ""
     except (OSError, ValueError):
         raise SwarmError(
             f'context "{name}": context not found. List contexts with `swarmctl context ls`, '
             "or return to the default with `swarmctl context use default`."
         ) from None
-    files = (folder / file for file in (CA_FILE, CERT_FILE, KEY_FILE))
-    return Context(
-        name,
-        str(meta.get("description", "")),
-        tuple(map(str, meta.get("hosts", ()))),
-        {file.name: str(file) for file in files if file.exists()},
-    )
+    hosts = tuple(map(str, meta.get("hosts", ())))
+    return Context(name, str(meta.get("description", "")), hosts, token)
 
 
 def list_names(environment: Mapping[str, str]) -> list[str]:

@@ -1,16 +1,14 @@
-"""Parses manager addresses and locates the client certificate."""
+"""Parses manager addresses."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.client.errors import InvalidHostError, SwarmError
+from swarm.client.errors import InvalidHostError
 
-CA_FILE, CERT_FILE, KEY_FILE = "ca.pem", "cert.pem", "key.pem"
 SYSTEM_SOCKET = "/var/run/swarm/swarmd.sock"
 _DEFAULT_PORT = 2378
 _SOCKET_PATH_BYTES_MAX = 107
@@ -22,54 +20,6 @@ class Endpoint(NamedTuple):
     name: str
     target: str
     is_unix: bool
-
-
-class Certificates(NamedTuple):
-    """Paths of the cluster's root certificate and of an administrator's certificate and key."""
-
-    ca: Path
-    cert: Path
-    key: Path
-
-    def read(self) -> tuple[bytes, bytes, bytes]:
-        """Return the root certificate, the private key and the client certificate as PEM."""
-        try:
-            return self.ca.read_bytes(), self.key.read_bytes(), self.cert.read_bytes()
-        except OSError as error:
-            raise SwarmError(
-                f"cannot read {error.filename}: {error.strerror}. Set SWARM_CERT_PATH to a "
-                "folder that 'swarmctl cert create' has made."
-            ) from error
-
-    def find_problem(self) -> str:
-        """Return why the certificate is invalid, or "" if all local checks pass."""
-        from swarm.security.certificates import check_pair, validity_of, verify_chain
-        from swarm.security.errors import SecurityError
-
-        try:
-            start, end = validity_of(self.cert.read_bytes())
-        except (OSError, SecurityError) as error:
-            return f"{self.cert}: {error}"
-        now = datetime.now(UTC)
-        if now > end:
-            return (
-                f"{self.cert} expired at {end:%Y-%m-%d %H:%M} UTC. Create a new certificate "
-                "on a manager with 'swarmctl cert create --force'."
-            )
-        if now < start:
-            return (
-                f"{self.cert} is not valid before {start:%Y-%m-%d %H:%M} UTC. Check this "
-                "machine's clock."
-            )
-        try:
-            check_pair(self.cert.read_bytes(), self.key.read_bytes())
-            verify_chain(self.cert.read_bytes(), self.ca.read_bytes(), now=now)
-        except (OSError, SecurityError):
-            return (
-                f"{self.ca}, {self.cert} and {self.key} don't belong together. Copy all three "
-                "from the same folder."
-            )
-        return ""
 
 
 def parse_endpoints(hosts: Sequence[str]) -> list[Endpoint]:
@@ -88,24 +38,8 @@ def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
     return _parse_endpoint(f"unix://{socket}")
 
 
-def find_certificates(
-    environment: Mapping[str, str], files: Mapping[str, str] | None = None
-) -> Certificates | None:
-    """Locate the client certificate, or return None if none is configured.
-
-    Paths in `files` take precedence over SWARM_CERT_PATH, which takes precedence over ~/.swarm.
-    """
-    given = {name: Path(path) for name, path in (files or {}).items() if path}
-    folder, own = environment.get("SWARM_CERT_PATH"), user_config_dir(environment)
-    if not given and not folder and not os.path.exists(own / CERT_FILE):
-        return None
-    base = Path(folder or own)
-    ca, cert, key = (given.get(name, base / name) for name in (CA_FILE, CERT_FILE, KEY_FILE))
-    return Certificates(ca, cert, key)
-
-
 def user_config_dir(environment: Mapping[str, str]) -> Path:
-    """Return ~/.swarm, which holds the user's default certificate and contexts."""
+    """Return ~/.swarm, which holds the user's contexts."""
     return Path(environment.get("HOME") or "/", ".swarm")
 
 

@@ -32,6 +32,14 @@ class OutdatedPlanError(SwarmError):
     """The object changed after the request's `check_index`. Make a new plan."""
 
 
+class RefusedError(SwarmError):
+    """The user has no right to do this. Nothing was changed."""
+
+
+class InvalidTokenError(SwarmError):
+    """The token is damaged, has expired, was revoked, or belongs to another cluster."""
+
+
 class UnavailableError(SwarmError):
     """The manager stopped, or the connection to it broke during a call."""
 
@@ -51,4 +59,4 @@ class InvalidHostError(SwarmError):
 
 
 class UnusableEndpointError(SwarmError):
-    """A TCP endpoint can't be used, because the client certificate is missing or unreadable."""
+    """A TCP endpoint can't be used, because there is no token."""

@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Coroutine, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from contextlib import aclosing
 from typing import Any, TypeVar
 
 # Yield to the event loop after this many rows (a few ms), so that Raft's heartbeats aren't late.
@@ -41,6 +42,25 @@ async def cancel_and_wait(*tasks: "asyncio.Future[Any] | None") -> None:
     for task in started:
         task.cancel()
     await asyncio.gather(*started, return_exceptions=True)
+
+
+async def stream_until(
+    wait_for_end: Callable[[], Awaitable[None]], items: AsyncGenerator[_Row]
+) -> AsyncGenerator[_Row]:
+    """Yield the items until `wait_for_end` returns or raises, even while none arrives."""
+    end = asyncio.ensure_future(wait_for_end())
+    coming: asyncio.Future[_Row | None] | None = None
+    async with aclosing(items):
+        try:
+            while True:
+                coming = asyncio.ensure_future(anext(items, None))
+                await asyncio.wait({coming, end}, return_when=asyncio.FIRST_COMPLETED)
+                item = end.result() if end.done() else coming.result()
+                if item is None:
+                    return
+                yield item
+        finally:
+            await cancel_and_wait(end, coming)
 
 
 async def cooperative_iter(

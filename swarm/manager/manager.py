@@ -19,6 +19,7 @@ import grpc.aio
 from swarm import api
 from swarm.host.background import Background
 from swarm.host.disk import NoSpaceError
+from swarm.manager.audit_logger import AuditLogger
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.event_history import EventHistory
@@ -122,6 +123,7 @@ class Manager:
         self._tasks = Background()
         self._is_stopped = False
         self._started_at_ns = time.time_ns()
+        self._audit_logger = AuditLogger(self.store.audit.last_number, self._started_at_ns)
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """Start the manager. Use `known_members` as peers until the Raft log has a member list."""
@@ -344,6 +346,7 @@ class Manager:
         try:
             for effect in self.core.handle_all(events, loop.time(), time.time_ns()):
                 self._perform_effect(effect)
+            self._audit_logger.log_new_records(self.store.audit)
         except (RaftCorrupt, UnknownOperation) as error:
             self._fatal(str(error))
         except Exception as error:

@@ -293,6 +293,14 @@ class FieldLimits:
     message_bytes: dict[str, int] = field(default_factory=dict[str, int])
 
 
+USERS_MAX = 1_000
+TOKENS_PER_USER_MAX = 100
+# A token is about 1,500 bytes. Its contents are limited, because strangers send it as a password.
+TOKEN_BYTES_MAX = 16 << 10
+# Every manager keeps the audit log in memory. It takes about 20 MiB, and at most 60 MiB.
+AUDIT_RECORDS_MAX = 50_000
+AUDIT_DETAILS_BYTES_MAX = 500
+AUDIT_STACKS_MAX = 4
 BACKUP_TARGETS_MAX = 100
 # Transfers are capped because they are listed in one message. Their rows stay for an hour.
 TRANSFERS_MAX = 5_000
@@ -324,6 +332,7 @@ FROM_USER = FieldLimits(
         "ps_args": 512,
         # These digests are stored with an image.
         "build_digests": 128,
+        "TokenRequest.description": 100,
         "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
         # These are stored, or quoted by errors.
         **{f"CreateBackupTargetRequest.{name}": 1 << 10 for name in ("location", "password")},
@@ -343,6 +352,7 @@ FROM_USER = FieldLimits(
     message_bytes={
         "NetworkSpec": 8 << 10,
         "Volume": 8 << 10,
+        "UserSpec": 8 << 10,
         "CreateBackupTargetRequest": 16 << 10,
     },
 )

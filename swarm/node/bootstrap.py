@@ -45,7 +45,7 @@ def create_cluster(
     cluster_id = RandomIds(secrets.randbits).new()
     root = certificates.create_root(cluster_id, now=now)
     keys = certificates.create_request()
-    node_id = certificates.node_id_of(keys.csr_pem)
+    node_id = certificates.key_id_of_request(keys.csr_pem)
     raft_id = new_raft_id()
     unlock_key = generate_unlock_key() if request.auto_lock else ""
     _create_lock(folder, unlock_key)
@@ -107,7 +107,7 @@ def restore_cluster(
     root = certificates.KeyPair(old.root_certificate_pem, old.secrets.root_key_pem)
     _create_lock(folder, old.secrets.unlock_key)
     keys = certificates.create_request()
-    node_id = certificates.node_id_of(keys.csr_pem)
+    node_id = certificates.key_id_of_request(keys.csr_pem)
     raft_id = new_raft_id()
     member = member_of(node_id, raft_id, addresses)
     _create_log(
@@ -211,7 +211,7 @@ def _first_bundle(
     certificate = certificates.issue_node_certificate(
         root,
         keys.csr_pem,
-        node_id=certificates.node_id_of(keys.csr_pem),
+        node_id=certificates.key_id_of_request(keys.csr_pem),
         cluster_id=cluster_id,
         role=certificates.Role.MANAGER,
         now=now,

@@ -3,8 +3,9 @@
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Generator, Sequence
+from collections.abc import AsyncIterator, Generator, Sequence
 from contextlib import aclosing, contextmanager, suppress
+from functools import partial
 from tempfile import TemporaryFile
 from typing import IO, Any
 
@@ -12,10 +13,11 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
-from swarm.host.background import cancel_and_wait
+from swarm.host.background import stream_until
 from swarm.images.former import list_former
 from swarm.images.layout import Layout
 from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS
+from swarm.manager.api.callers import identify_call
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.core.validate import FailedPrecondition, InvalidRequest
@@ -71,7 +73,8 @@ class DaemonApi(DaemonServicer):
         server, layout = self._node.manager_server, Layout(self._node.identity.folder.images)
         try:
             if server is not None and (found := await asyncio.to_thread(list_former, layout)):
-                await server.control.register_former(found, context)
+                call = identify_call(server.manager.store, context, "LoadImage")
+                await server.unguarded.register_former(found, call)
         except (Unavailable, InvalidRequest, grpc.aio.AioRpcError, OSError) as error:
             log.warning("Only this node can use the images of its former cluster: %s", error)
 
@@ -114,7 +117,7 @@ class DaemonApi(DaemonServicer):
 
         assert self._node.manager_server is not None
         try:
-            loaded = await self._node.manager_server.control.LoadImage(read_requests(), context)
+            loaded = await ControlOnSocket(self._node).LoadImage(read_requests(), context)
         except (Unavailable, grpc.aio.AioRpcError) as error:
             why = error if isinstance(error, Unavailable) else error.details()
             raise FailedPrecondition(
@@ -208,7 +211,7 @@ class ControlOnSocket:
             else:
                 server = self._require_server()
                 answers = getattr(server.control, name)(request, context)
-                answers = _stream_until(server.has_ended, answers)
+                answers = stream_until(partial(_fail_when_ended, server), answers)
             async with aclosing(answers):
                 async for answer in answers:
                     yield answer
@@ -233,26 +236,10 @@ class ControlOnSocket:
         return server
 
 
-async def _stream_until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
-    """Yield responses until the manager stops, then raise Unavailable.
-
-    The unix socket stays open after the manager stops, so the client would otherwise wait forever.
-    """
-    over = asyncio.ensure_future(ended.wait())
-    coming: asyncio.Future[Any] | None = None
-    async with aclosing(answers):
-        try:
-            while True:
-                coming = asyncio.ensure_future(anext(answers, None))
-                await asyncio.wait({coming, over}, return_when=asyncio.FIRST_COMPLETED)
-                if not coming.done():
-                    raise Unavailable("this manager is stopping")
-                if (answer := coming.result()) is None:
-                    return
-                yield answer
-        finally:
-            over.cancel()
-            await cancel_and_wait(coming)
+async def _fail_when_ended(server: ManagerServer) -> None:
+    """Raise Unavailable when the manager stops. The socket stays open, so clients would hang."""
+    await server.has_ended.wait()
+    raise Unavailable("this manager is stopping")
 
 
 @contextmanager

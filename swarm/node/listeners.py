@@ -22,8 +22,8 @@ from swarm.api.v1.raft_pb2_grpc import add_RaftServicer_to_server
 from swarm.host.keepalive import SERVER_KEEPALIVE
 from swarm.host.sockets.listener import bind
 from swarm.manager.api.calls import ControlWithCalls
-from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
+from swarm.manager.api.guard import GuardedControl
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.api.join import CertificatesApi
 from swarm.manager.api.managers import ManagersApi
@@ -93,10 +93,10 @@ async def serve_node_port(
     managers: ManagersApi,
     dispatcher: DispatcherApi,
     certificates: CertificatesApi,
-    control: ControlApi,
+    control: GuardedControl,
     daemon: DaemonServicer | None = None,
 ) -> grpc.aio.Server:
-    """Start the mutual TLS server that other nodes and remote administrators use."""
+    """Start the mutual TLS server that other nodes and remote users use."""
     options = (
         *_SERVER_OPTIONS,
         *limit_strangers(),

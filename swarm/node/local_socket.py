@@ -19,7 +19,7 @@ from swarm.host.background import Background
 from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import Relay
 from swarm.host.sockets.unix_path import PATH_BYTES_MAX, check_path, listen_at
-from swarm.security.roles import local_caller, peer_name
+from swarm.security.roles import local_peer, peer_name
 
 _LONGEST_NAME = peer_name(2**32 - 2, 10**9)
 
@@ -69,7 +69,7 @@ class LocalSocket:
             uid = _peer_uid(user)
             if uid not in self._known_uids:
                 # The user's name may come from a slow directory server, so cache it in a thread.
-                await asyncio.to_thread(local_caller, uid)
+                await asyncio.to_thread(local_peer, uid)
                 self._known_uids.add(uid)
             to_grpc = await self._connect_as(uid)
         except OSError:

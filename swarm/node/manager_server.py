@@ -20,6 +20,7 @@ from swarm.manager.api.authorization import RAFT_METHODS, check_certificates
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
 from swarm.manager.api.forwarding import Forwarding
+from swarm.manager.api.guard import GuardedControl
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.api.join import CertificatesApi, JoinApi, renew_certificate
 from swarm.manager.api.managers import ManagersApi
@@ -46,7 +47,7 @@ from swarm.node.registry_port import serve_registry
 from swarm.node.state import StateFolder
 from swarm.security.certificates import create_request
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Caller
+from swarm.security.roles import Peer
 from swarm.security.tls import (
     join_channel,
     join_server_credentials,
@@ -111,7 +112,7 @@ class ManagerServer:
         rehearsals = Rehearsals(self.manager)
         problems = ProblemMonitor(self.manager, rehearsals, self._background)
         self._notifier = Notifier(self.manager, problems, self._background)
-        self.control = ControlApi(
+        self.unguarded = ControlApi(
             self.manager,
             self.forwarding,
             open_channel=self._open_channel,
@@ -124,6 +125,7 @@ class ManagerServer:
             rehearsals=rehearsals,
             problems=problems,
         )
+        self.control = GuardedControl(self.unguarded, self._background)
         self.metrics: ManagerMetrics | None = None
         if config.metrics_addr:
             self._enable_metrics()
@@ -170,7 +172,8 @@ class ManagerServer:
         await self.manager.disk.close()
 
     async def _start_listeners(self) -> None:
-        interceptor = Interceptor(check_certificates(self._cluster_id, self._reject_removed))
+        check_peer = check_certificates(self._cluster_id, self._reject_removed)
+        interceptor = Interceptor(self.control.with_token_check(check_peer))
         join_api = JoinApi(self.manager, self.forwarding, self._open_join_channel)
         server = await serve_node_port(
             self._addresses,
@@ -282,45 +285,45 @@ class ManagerServer:
     def _cluster_id(self) -> str:
         return self._bundle().identity.cluster_id
 
-    async def _reject_removed(self, caller: Caller, method: str) -> str:
+    async def _reject_removed(self, peer: Peer, method: str) -> str:
         """Return an error message if the calling node was removed, and "" otherwise.
 
         A removed node's certificate stays valid, so we look the node up in the store. Before
         rejecting an unknown node, a follower catches up with the leader in case the node has just
         joined.
         """
-        if not self._is_unknown(caller):
+        if not self._is_unknown(peer):
             return ""
         try:
             await self.manager.read(_RECHECK_TIMEOUT_S)
         except Unavailable:
-            if method in RAFT_METHODS and not self._was_manager(caller):
+            if method in RAFT_METHODS and not self._was_manager(peer):
                 # The caller may be a leader that joined while this manager was down. The only way
                 # to find out is to accept the caller's Raft messages.
                 return ""
             raise
-        if not self._is_unknown(caller):
+        if not self._is_unknown(peer):
             return ""
         return (
             "This node was removed from the swarm. Run `swarmctl leave --force` on it, then "
             "join it again with a token."
         )
 
-    def _was_manager(self, caller: Caller) -> bool:
+    def _was_manager(self, peer: Peer) -> bool:
         """Return True if the caller is a former member of the Raft group.
 
         The caller is identified by its certificate, because a Raft id can be forged. Deleting a
         node from the store doesn't end its Raft membership, and its vote may still be needed.
         """
-        known = [m for m in self.manager.store.members() if m.node_id == caller.node_id]
+        known = [m for m in self.manager.store.members() if m.node_id == peer.node_id]
         return bool(known) and all(member.removed for member in known)
 
-    def _is_unknown(self, caller: Caller) -> bool:
+    def _is_unknown(self, peer: Peer) -> bool:
         store = self.manager.store
         return (
-            bool(caller.node_id)
+            bool(peer.node_id)
             and store.cluster() is not None
-            and (store.node(caller.node_id) is None)
+            and (store.node(peer.node_id) is None)
         )
 
 

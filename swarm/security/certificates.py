@@ -18,6 +18,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509 import verification
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
@@ -26,7 +27,6 @@ from swarm.security.errors import SecurityError
 
 ROOT_LIFETIME = timedelta(days=20 * 365)
 NODE_LIFETIME = timedelta(days=90)
-ADMIN_LIFETIME = timedelta(days=365)
 REGISTRY_LIFETIME = timedelta(days=7)
 MINIMUM_LIFETIME = timedelta(hours=1)
 # Certificates are backdated so that a node whose clock is up to an hour behind accepts them.
@@ -44,12 +44,12 @@ class Role(StrEnum):
 
     MANAGER = "swarm-manager"
     WORKER = "swarm-worker"
-    ADMIN = "swarm-admin"
+    USER = "swarm-user"
     # Users of the unix socket have this role. It never appears in a certificate.
     LOCAL = "local"
 
 
-_CERTIFICATE_ROLES = {role.value: role for role in (Role.MANAGER, Role.WORKER, Role.ADMIN)}
+_CERTIFICATE_ROLES = {role.value: role for role in (Role.MANAGER, Role.WORKER, Role.USER)}
 
 
 @dataclass(frozen=True)
@@ -72,13 +72,15 @@ class Request:
 class Identity:
     """The subject of a certificate.
 
-    `name` is the node's id or the administrator's name. `node_id` is empty for an administrator.
+    `name` is the node's id or the user's name. `node_id` is empty for a user. `key_id` is the
+    digest of the certificate's public key.
     """
 
     node_id: str
     role: Role
     cluster_id: str
     name: str
+    key_id: str
 
 
 def create_root(cluster_id: str, *, now: datetime) -> KeyPair:
@@ -107,9 +109,14 @@ def create_request(key_pem: bytes | None = None) -> Request:
     return Request(_key_to_pem(key), csr.public_bytes(serialization.Encoding.PEM))
 
 
-def node_id_of(csr_pem: bytes) -> str:
-    """Derive the 25-character node id from the public key in a certificate request."""
-    public = _request_key(csr_pem).public_bytes(
+def key_id_of_request(csr_pem: bytes) -> str:
+    """Return the id of the node or token whose public key is in this certificate request."""
+    return key_id_of(_request_key(csr_pem))
+
+
+def key_id_of(key: CertificatePublicKeyTypes) -> str:
+    """Return the 25-character digest of a public key, which is the id of a node or a token."""
+    public = key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     return base36.encode(hashlib.sha256(public).digest()[:_ID_BYTES], _ID_WIDTH)
@@ -139,21 +146,21 @@ def issue_node_certificate(
     )
 
 
-def issue_admin_certificate(
+def issue_user_certificate(
     root: KeyPair,
     csr_pem: bytes,
     *,
     name: str,
     cluster_id: str,
     now: datetime,
-    lifetime: timedelta = ADMIN_LIFETIME,
+    lifetime: timedelta,
 ) -> bytes:
-    """Issue a client-only certificate for a remote administrator."""
+    """Issue a client-only certificate for a user's token. It grants no rights by itself."""
     return _issue_certificate(
         root,
         csr_pem,
-        subject=_make_subject(common_name=name, unit=Role.ADMIN.value, cluster_id=cluster_id),
-        names=[x509.DNSName(Role.ADMIN.value)],
+        subject=_make_subject(common_name=name, unit=Role.USER.value, cluster_id=cluster_id),
+        names=[x509.DNSName(Role.USER.value)],
         usages=[_CLIENT],
         now=now,
         lifetime=lifetime,
@@ -222,8 +229,9 @@ def _issue_certificate(
 
 
 def identity_of(certificate_pem: bytes) -> Identity:
-    """Return a certificate's subject, which must be a node or an administrator."""
-    subject = load_certificates(certificate_pem)[0].subject
+    """Return a certificate's subject, which must be a node or a user."""
+    certificate = load_certificates(certificate_pem)[0]
+    subject = certificate.subject
     name = _single_value(subject, NameOID.COMMON_NAME)
     cluster_id = _single_value(subject, NameOID.ORGANIZATION_NAME)
     role = _CERTIFICATE_ROLES.get(_single_value(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
@@ -232,7 +240,8 @@ def identity_of(certificate_pem: bytes) -> Identity:
             f"The certificate of {subject.rfc4514_string() or 'nobody'} has no role in a "
             "cluster. Use one that a manager of this cluster has issued."
         )
-    return Identity("" if role is Role.ADMIN else name, role, cluster_id, name)
+    node_id = "" if role is Role.USER else name
+    return Identity(node_id, role, cluster_id, name, key_id_of(certificate.public_key()))
 
 
 def validity_of(certificate_pem: bytes) -> tuple[datetime, datetime]:

@@ -6,7 +6,7 @@ import re
 
 REDACTED = "<redacted>"
 
-_TOKEN = re.compile(r"SWMTKN-[\w-]+|SWMKEY-[\w+/-]+")
+_TOKEN = re.compile(r"SWM(?:TKN|USR)-[\w-]+|SWMKEY-[\w+/-]+")
 _PATTERNS = (
     (_TOKEN, REDACTED),
     # Match PEM keys and certificates, including one that is cut off at the end of the text.
@@ -30,7 +30,7 @@ _PATTERNS = (
 
 
 def redact_tokens(text: str) -> str:
-    """Replace only join tokens and unlock keys, so that the rest of a message stays readable."""
+    """Replace only tokens and unlock keys, so that the rest of a message stays readable."""
     return _TOKEN.sub(REDACTED, text)
 
 

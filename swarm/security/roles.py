@@ -17,29 +17,30 @@ from swarm.security.errors import AccessDenied, SecurityError
 _ROLE_NAMES = {
     Role.MANAGER: "a manager",
     Role.WORKER: "a worker",
-    Role.ADMIN: "an administrator",
+    Role.USER: "a remote user",
     Role.LOCAL: "a user of the local socket",
 }
 _PEER_NAME = re.compile(r"/uid-(\d+)-\d+$")
 
 
 @dataclass(frozen=True)
-class Caller:
-    """The authenticated caller of a gRPC method.
+class Peer:
+    """The authenticated other end of a gRPC connection.
 
-    `node_id` is empty for a person, and `cluster_id` is empty on the unix socket. `who` is recorded
-    as the author of changes, for example "node ID", "admin NAME" or "anna".
+    `node_id` is empty for a person. `cluster_id` and `key_id` are empty on the unix socket. `who`
+    is for example "node ID" or "anna".
     """
 
     role: Role
     node_id: str
     cluster_id: str
     who: str
+    key_id: str = ""
 
 
 @lru_cache(maxsize=256)
-def local_caller(uid: int | None = None) -> Caller:
-    return Caller(Role.LOCAL, "", "", "local socket" if uid is None else _user_name(uid))
+def local_peer(uid: int | None = None) -> Peer:
+    return Peer(Role.LOCAL, "", "", "local socket" if uid is None else _user_name(uid))
 
 
 def _user_name(uid: int) -> str:
@@ -63,45 +64,44 @@ def uid_of_peer(peer: str) -> int | None:
     return int(found.group(1)) if found else None
 
 
-def caller_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Caller:
-    """Return the Caller for a gRPC auth context, whose certificate gRPC has already verified.
+def peer_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Peer:
+    """Return the Peer for a gRPC auth context, whose certificate gRPC has already verified.
 
     Raise SecurityError if a remote caller has no certificate or no role.
     """
     for pem in auth_context.get("x509_pem_cert", ()):
-        return _caller_of(pem)
+        return _peer_of(pem)
     if b"local" in auth_context.get("transport_security_type", ()):
-        return local_caller()
+        return local_peer()
     raise SecurityError(
-        "You need a certificate to connect here. Create one with `swarmctl cert create`, or "
-        "use the unix socket."
+        "You need a token to connect here. Get one with `swarmctl user create`, or use the unix "
+        "socket."
     )
 
 
 @lru_cache(maxsize=4096)
-def _caller_of(certificate_pem: bytes) -> Caller:
+def _peer_of(certificate_pem: bytes) -> Peer:
     # The result is cached, because parsing a certificate takes longer than handling a typical RPC.
     identity = identity_of(certificate_pem)
-    kind = "admin" if identity.role is Role.ADMIN else "node"
-    who = f"{kind} {identity.name}"
-    return Caller(identity.role, identity.node_id, identity.cluster_id, who)
+    who = f"{'user' if identity.role is Role.USER else 'node'} {identity.name}"
+    return Peer(identity.role, identity.node_id, identity.cluster_id, who, identity.key_id)
 
 
 def authorize(
-    caller: Caller, method: str, allowed: Mapping[str, Collection[Role]], *, cluster_id: str = ""
+    peer: Peer, method: str, allowed: Mapping[str, Collection[Role]], *, cluster_id: str = ""
 ) -> None:
-    """Raise AccessDenied unless `allowed` lists the caller's role for the method.
+    """Raise AccessDenied unless `allowed` lists the peer's role for the method.
 
     `method` has the form "/package.Service/Method". A certificate for a cluster other than
     `cluster_id` is rejected, even if both clusters share a certificate authority.
     """
-    if caller.role not in allowed.get(method, ()):
+    if peer.role not in allowed.get(method, ()):
         raise AccessDenied(
-            f"{_ROLE_NAMES[caller.role]} is not allowed to call {method}{_denial_hint(caller.role)}"
+            f"{_ROLE_NAMES[peer.role]} is not allowed to call {method}{_denial_hint(peer.role)}"
         )
-    if cluster_id and caller.role is not Role.LOCAL and caller.cluster_id != cluster_id:
+    if cluster_id and peer.role is not Role.LOCAL and peer.cluster_id != cluster_id:
         raise AccessDenied(
-            f"The certificate of {caller.who} belongs to cluster {caller.cluster_id}, but "
+            f"The certificate of {peer.who} belongs to cluster {peer.cluster_id}, but "
             f"this is {cluster_id}. Use a certificate of this cluster."
         )
 
@@ -109,6 +109,6 @@ def authorize(
 def _denial_hint(role: Role) -> str:
     if role is Role.WORKER:
         return ". Run the command on a manager, or promote this node first."
-    if role is Role.ADMIN:
+    if role is Role.USER:
         return ". Run the command on that machine."
     return ""

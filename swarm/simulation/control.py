@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from swarm import api
@@ -74,6 +74,7 @@ class Change:
     request_id: str
     build: Build
     removes: bool = False
+    caller: api.Caller = field(default_factory=lambda: api.Caller(kind=api.CALLER_KIND_SOCKET))
 
 
 def serve_write(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps:
@@ -119,7 +120,7 @@ def _commit_locally(host: ManagerHost, request: Change) -> Steps:
         ids = requests.RequestIds(request.request_id)
         return request.build(host.store, ids, host.now_ns())
 
-    attempts = requests.commit(request.request_id, lambda: host.store, build)
+    attempts = requests.commit(request.request_id, lambda: host.store, build, request.caller)
     try:
         transaction = next(attempts)
         while True:

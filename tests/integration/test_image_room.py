@@ -29,7 +29,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
@@ -140,7 +140,7 @@ async def test_save_is_rejected_if_archive_would_fill_the_disk(
 
 async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
     root, request = create_root("cluster", now=datetime.now(UTC)), create_request()
-    node_id = node_id_of(request.csr_pem)
+    node_id = key_id_of_request(request.csr_pem)
     certificate = issue_node_certificate(
         root, request.csr_pem, node_id=node_id, cluster_id="cluster", role=Role.MANAGER,
         now=datetime.now(UTC),

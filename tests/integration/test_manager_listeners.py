@@ -47,9 +47,9 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     identity_of,
-    issue_admin_certificate,
     issue_node_certificate,
-    node_id_of,
+    issue_user_certificate,
+    key_id_of_request,
     validity_of,
 )
 from swarm.security.errors import SecurityError
@@ -116,7 +116,7 @@ class OneManager:
 
     def admin(self, name: str = "alice") -> grpc.aio.Channel:
         keys = create_request()
-        certificate = issue_admin_certificate(
+        certificate = issue_user_certificate(
             self.root,
             keys.csr_pem,
             name=name,
@@ -464,12 +464,12 @@ async def test_admin_certificate_is_issued_only_to_users(manager: OneManager, as
     start, end = validity_of(answer.certificate_pem)
     assert end - start == timedelta(hours=2)  # All certificates are backdated by one hour.
     identity = identity_of(answer.certificate_pem)
-    assert (identity.role, identity.name, identity.node_id) == (Role.ADMIN, "ann", "")
+    assert (identity.role, identity.name, identity.node_id) == (Role.USER, "ann", "")
     assert answer.manager_addresses == [manager.addresses.node_address]
     assert answer.root_certificate_pem == manager.root.certificate_pem
     (row,) = noted(manager)
     assert (row.name, row.who) == ("ann", "uid 1000")
-    assert row.id == node_id_of(request.csr_pem)
+    assert row.id == key_id_of_request(request.csr_pem)
     assert row.expires_at_ns - row.issued_at_ns == 3600 * 10**9
 
 
@@ -536,7 +536,7 @@ async def test_returning_manager_accepts_newly_joined_leader(
     certificate = issue_node_certificate(
         manager.root,
         keys.csr_pem,
-        node_id=node_id_of(keys.csr_pem),
+        node_id=key_id_of_request(keys.csr_pem),
         cluster_id=manager.state.cluster_id,
         role=Role.MANAGER,
         now=datetime.now(UTC),
@@ -570,7 +570,7 @@ async def test_foreign_and_expired_certificates_are_rejected(manager: OneManager
     foreign = issue_node_certificate(
         create_root("someothercluster", now=datetime.now(UTC)),
         keys.csr_pem,
-        node_id=node_id_of(keys.csr_pem),
+        node_id=key_id_of_request(keys.csr_pem),
         cluster_id=manager.state.cluster_id,
         role=Role.MANAGER,
         now=datetime.now(UTC),

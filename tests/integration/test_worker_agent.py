@@ -22,10 +22,10 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import caller_from_auth_context
+from swarm.security.roles import peer_from_auth_context
 from swarm.security.tls import manager_channel, node_server_credentials
 from swarm.worker.agent import Agent, AgentDependencies
 from swarm.worker.core.events import Loaded
@@ -59,7 +59,7 @@ class Dispatcher(DispatcherServicer):
         self.changed = asyncio.Condition()
 
     async def Session(self, request_iterator, context):
-        self.callers.append(caller_from_auth_context(context.auth_context()))
+        self.callers.append(peer_from_auth_context(context.auth_context()))
         outgoing = asyncio.Queue()
         self.sessions.append(outgoing)
         reading = asyncio.create_task(self._read(request_iterator, outgoing))
@@ -200,7 +200,7 @@ class AgentProcess:
 
 def bundle(root, role):
     request = create_request()
-    node_id = node_id_of(request.csr_pem)
+    node_id = key_id_of_request(request.csr_pem)
     certificate = issue_node_certificate(
         root,
         request.csr_pem,

@@ -20,7 +20,7 @@ from swarm.security.certificates import (
     Role,
     create_request,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
@@ -33,7 +33,7 @@ from tests.support.fake_runtime import FakeRuntime
 
 def a_node_bundle(root: KeyPair, role: Role = Role.WORKER) -> tuple[str, NodeBundle]:
     request = create_request()
-    node_id = node_id_of(request.csr_pem)
+    node_id = key_id_of_request(request.csr_pem)
     certificate = issue_node_certificate(
         root, request.csr_pem, node_id=node_id, cluster_id="cluster", role=role,
         now=datetime.now(UTC),

@@ -37,8 +37,8 @@ class Call(_message.Message):
     """The method's request, serialized."""
     timeout_ms: _builtins.int
     """How long the caller waits for the response. 0 means no deadline."""
-    forwarded_for: _builtins.str
-    """The user behind a forwarded request. It is trusted only from managers."""
+    forwarded_for: _builtins.bytes
+    """The serialized `Caller` of a forwarded request. It is trusted only from managers."""
     def __init__(
         self,
         *,
@@ -46,7 +46,7 @@ class Call(_message.Message):
         method: _builtins.str = ...,
         request: _builtins.bytes = ...,
         timeout_ms: _builtins.int = ...,
-        forwarded_for: _builtins.str = ...,
+        forwarded_for: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...

@@ -3,10 +3,8 @@
 isort:skip_file
 The cluster object: one row, named "default" as in Docker."""
 
-from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from google.protobuf.internal import containers as _containers
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
@@ -118,41 +116,6 @@ class ClusterSecrets(_message.Message):
 Global___ClusterSecrets: _TypeAlias = ClusterSecrets  # noqa: Y015
 
 @_typing.final
-class AdminCertificate(_message.Message):
-    """The record of a certificate for remote administration. It is stored before it is issued."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    ID_FIELD_NUMBER: _builtins.int
-    NAME_FIELD_NUMBER: _builtins.int
-    WHO_FIELD_NUMBER: _builtins.int
-    ISSUED_AT_NS_FIELD_NUMBER: _builtins.int
-    EXPIRES_AT_NS_FIELD_NUMBER: _builtins.int
-    id: _builtins.str
-    """The id is derived from the certificate's public key."""
-    name: _builtins.str
-    who: _builtins.str
-    """The user who requested the certificate."""
-    issued_at_ns: _builtins.int
-    expires_at_ns: _builtins.int
-    def __init__(
-        self,
-        *,
-        id: _builtins.str = ...,
-        name: _builtins.str = ...,
-        who: _builtins.str = ...,
-        issued_at_ns: _builtins.int = ...,
-        expires_at_ns: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_at_ns", b"expires_at_ns", "id", b"id", "issued_at_ns", b"issued_at_ns", "name", b"name", "who", b"who"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___AdminCertificate: _TypeAlias = AdminCertificate  # noqa: Y015
-
-@_typing.final
 class Cluster(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -163,7 +126,6 @@ class Cluster(_message.Message):
     SECRETS_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
-    ADMIN_CERTIFICATES_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     REGISTRY_FIELD_NUMBER: _builtins.int
     id: _builtins.str
@@ -179,10 +141,6 @@ class Cluster(_message.Message):
     @_builtins.property
     def secrets(self) -> Global___ClusterSecrets: ...
     @_builtins.property
-    def admin_certificates(self) -> _containers.RepeatedCompositeFieldContainer[Global___AdminCertificate]:
-        """The issued admin certificates, oldest first. Expired ones are dropped."""
-
-    @_builtins.property
     def network(self) -> _network_pb2.NetworkSettings: ...
     @_builtins.property
     def registry(self) -> _registry_pb2.RegistrySettings: ...
@@ -196,13 +154,12 @@ class Cluster(_message.Message):
         secrets: Global___ClusterSecrets | None = ...,
         incarnation: _builtins.int = ...,
         feature_level: _builtins.int = ...,
-        admin_certificates: _abc.Iterable[Global___AdminCertificate] | None = ...,
         network: _network_pb2.NetworkSettings | None = ...,
         registry: _registry_pb2.RegistrySettings | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "registry", b"registry", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin_certificates", b"admin_certificates", "feature_level", b"feature_level", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

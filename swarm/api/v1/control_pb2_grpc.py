@@ -14,6 +14,7 @@ from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 from swarm.api.v1 import problem_pb2 as swarm_dot_api_dot_v1_dot_problem__pb2
 from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
+from swarm.api.v1 import user_pb2 as swarm_dot_api_dot_v1_dot_user__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
 GRPC_VERSION = grpc.__version__
@@ -69,10 +70,55 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyResponse.FromString,
                 _registered_method=True)
-        self.CreateAdminCertificate = channel.unary_unary(
-                '/swarm.api.v1.Control/CreateAdminCertificate',
-                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateAdminCertificateRequest.SerializeToString,
-                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateAdminCertificateResponse.FromString,
+        self.CreateUser = channel.unary_unary(
+                '/swarm.api.v1.Control/CreateUser',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateUserRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateUserResponse.FromString,
+                _registered_method=True)
+        self.GetUser = channel.unary_unary(
+                '/swarm.api.v1.Control/GetUser',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.GetUserRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.GetUserResponse.FromString,
+                _registered_method=True)
+        self.ListUsers = channel.unary_unary(
+                '/swarm.api.v1.Control/ListUsers',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.ListUsersRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.ListUsersResponse.FromString,
+                _registered_method=True)
+        self.UpdateUser = channel.unary_unary(
+                '/swarm.api.v1.Control/UpdateUser',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.UpdateUserRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.UpdateUserResponse.FromString,
+                _registered_method=True)
+        self.RemoveUser = channel.unary_unary(
+                '/swarm.api.v1.Control/RemoveUser',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveUserRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveUserResponse.FromString,
+                _registered_method=True)
+        self.CreateToken = channel.unary_unary(
+                '/swarm.api.v1.Control/CreateToken',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateTokenRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateTokenResponse.FromString,
+                _registered_method=True)
+        self.RemoveToken = channel.unary_unary(
+                '/swarm.api.v1.Control/RemoveToken',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveTokenRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveTokenResponse.FromString,
+                _registered_method=True)
+        self.GetCaller = channel.unary_unary(
+                '/swarm.api.v1.Control/GetCaller',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.GetCallerRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.GetCallerResponse.FromString,
+                _registered_method=True)
+        self.Audit = channel.unary_stream(
+                '/swarm.api.v1.Control/Audit',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.AuditRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.AuditResponse.FromString,
+                _registered_method=True)
+        self.AppendAudit = channel.unary_unary(
+                '/swarm.api.v1.Control/AppendAudit',
+                request_serializer=swarm_dot_api_dot_v1_dot_user__pb2.AppendAuditRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.AppendAuditResponse.FromString,
                 _registered_method=True)
         self.GetNode = channel.unary_unary(
                 '/swarm.api.v1.Control/GetNode',
@@ -535,7 +581,63 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def CreateAdminCertificate(self, request, context):
+    def CreateUser(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetUser(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListUsers(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateUser(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveUser(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateToken(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveToken(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetCaller(self, request, context):
+        """Says who the caller is, and which rights the caller has.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Audit(self, request, context):
+        """Streams the audit records that the caller may see, oldest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AppendAudit(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1093,10 +1195,55 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyResponse.SerializeToString,
             ),
-            'CreateAdminCertificate': grpc.unary_unary_rpc_method_handler(
-                    servicer.CreateAdminCertificate,
-                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateAdminCertificateRequest.FromString,
-                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateAdminCertificateResponse.SerializeToString,
+            'CreateUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateUser,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateUserRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateUserResponse.SerializeToString,
+            ),
+            'GetUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetUser,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.GetUserRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.GetUserResponse.SerializeToString,
+            ),
+            'ListUsers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUsers,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.ListUsersRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.ListUsersResponse.SerializeToString,
+            ),
+            'UpdateUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateUser,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.UpdateUserRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.UpdateUserResponse.SerializeToString,
+            ),
+            'RemoveUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveUser,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveUserRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveUserResponse.SerializeToString,
+            ),
+            'CreateToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateToken,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateTokenRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateTokenResponse.SerializeToString,
+            ),
+            'RemoveToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveToken,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveTokenRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.RemoveTokenResponse.SerializeToString,
+            ),
+            'GetCaller': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetCaller,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.GetCallerRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.GetCallerResponse.SerializeToString,
+            ),
+            'Audit': grpc.unary_stream_rpc_method_handler(
+                    servicer.Audit,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.AuditRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.AuditResponse.SerializeToString,
+            ),
+            'AppendAudit': grpc.unary_unary_rpc_method_handler(
+                    servicer.AppendAudit,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.AppendAuditRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_user__pb2.AppendAuditResponse.SerializeToString,
             ),
             'GetNode': grpc.unary_unary_rpc_method_handler(
                     servicer.GetNode,
@@ -1670,7 +1817,7 @@ class Control:
             _registered_method=True)
 
     @staticmethod
-    def CreateAdminCertificate(request,
+    def CreateUser(request,
             target,
             options=(),
             channel_credentials=None,
@@ -1683,9 +1830,252 @@ class Control:
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/swarm.api.v1.Control/CreateAdminCertificate',
-            swarm_dot_api_dot_v1_dot_control__pb2.CreateAdminCertificateRequest.SerializeToString,
-            swarm_dot_api_dot_v1_dot_control__pb2.CreateAdminCertificateResponse.FromString,
+            '/swarm.api.v1.Control/CreateUser',
+            swarm_dot_api_dot_v1_dot_user__pb2.CreateUserRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.CreateUserResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/GetUser',
+            swarm_dot_api_dot_v1_dot_user__pb2.GetUserRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.GetUserResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListUsers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListUsers',
+            swarm_dot_api_dot_v1_dot_user__pb2.ListUsersRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.ListUsersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/UpdateUser',
+            swarm_dot_api_dot_v1_dot_user__pb2.UpdateUserRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.UpdateUserResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RemoveUser',
+            swarm_dot_api_dot_v1_dot_user__pb2.RemoveUserRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.RemoveUserResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CreateToken',
+            swarm_dot_api_dot_v1_dot_user__pb2.CreateTokenRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.CreateTokenResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RemoveToken',
+            swarm_dot_api_dot_v1_dot_user__pb2.RemoveTokenRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.RemoveTokenResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetCaller(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/GetCaller',
+            swarm_dot_api_dot_v1_dot_user__pb2.GetCallerRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.GetCallerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Audit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/Audit',
+            swarm_dot_api_dot_v1_dot_user__pb2.AuditRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.AuditResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendAudit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/AppendAudit',
+            swarm_dot_api_dot_v1_dot_user__pb2.AppendAuditRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_user__pb2.AppendAuditResponse.FromString,
             options,
             channel_credentials,
             insecure,

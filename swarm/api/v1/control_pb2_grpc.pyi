@@ -18,6 +18,7 @@ from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
+from swarm.api.v1 import user_pb2 as _user_pb2
 import abc as _abc_1
 import grpc as _grpc
 import sys
@@ -49,7 +50,18 @@ class ControlStub:
     """Reports on all managers once a second, and immediately after an election. It needs no leader."""
     JoinTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.JoinTokensRequest, _control_pb2.JoinTokensResponse]
     UnlockKey: _grpc.UnaryUnaryMultiCallable[_control_pb2.UnlockKeyRequest, _control_pb2.UnlockKeyResponse]
-    CreateAdminCertificate: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateAdminCertificateRequest, _control_pb2.CreateAdminCertificateResponse]
+    CreateUser: _grpc.UnaryUnaryMultiCallable[_user_pb2.CreateUserRequest, _user_pb2.CreateUserResponse]
+    GetUser: _grpc.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.GetUserResponse]
+    ListUsers: _grpc.UnaryUnaryMultiCallable[_user_pb2.ListUsersRequest, _user_pb2.ListUsersResponse]
+    UpdateUser: _grpc.UnaryUnaryMultiCallable[_user_pb2.UpdateUserRequest, _user_pb2.UpdateUserResponse]
+    RemoveUser: _grpc.UnaryUnaryMultiCallable[_user_pb2.RemoveUserRequest, _user_pb2.RemoveUserResponse]
+    CreateToken: _grpc.UnaryUnaryMultiCallable[_user_pb2.CreateTokenRequest, _user_pb2.CreateTokenResponse]
+    RemoveToken: _grpc.UnaryUnaryMultiCallable[_user_pb2.RemoveTokenRequest, _user_pb2.RemoveTokenResponse]
+    GetCaller: _grpc.UnaryUnaryMultiCallable[_user_pb2.GetCallerRequest, _user_pb2.GetCallerResponse]
+    """Says who the caller is, and which rights the caller has."""
+    Audit: _grpc.UnaryStreamMultiCallable[_user_pb2.AuditRequest, _user_pb2.AuditResponse]
+    """Streams the audit records that the caller may see, oldest first."""
+    AppendAudit: _grpc.UnaryUnaryMultiCallable[_user_pb2.AppendAuditRequest, _user_pb2.AppendAuditResponse]
     GetNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetNodeRequest, _control_pb2.GetNodeResponse]
     ListNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesResponse]
     UpdateNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]
@@ -160,7 +172,18 @@ class ControlAsyncStub(ControlStub):
     """Reports on all managers once a second, and immediately after an election. It needs no leader."""
     JoinTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.JoinTokensRequest, _control_pb2.JoinTokensResponse]  # type: ignore[assignment]
     UnlockKey: _aio.UnaryUnaryMultiCallable[_control_pb2.UnlockKeyRequest, _control_pb2.UnlockKeyResponse]  # type: ignore[assignment]
-    CreateAdminCertificate: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateAdminCertificateRequest, _control_pb2.CreateAdminCertificateResponse]  # type: ignore[assignment]
+    CreateUser: _aio.UnaryUnaryMultiCallable[_user_pb2.CreateUserRequest, _user_pb2.CreateUserResponse]  # type: ignore[assignment]
+    GetUser: _aio.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.GetUserResponse]  # type: ignore[assignment]
+    ListUsers: _aio.UnaryUnaryMultiCallable[_user_pb2.ListUsersRequest, _user_pb2.ListUsersResponse]  # type: ignore[assignment]
+    UpdateUser: _aio.UnaryUnaryMultiCallable[_user_pb2.UpdateUserRequest, _user_pb2.UpdateUserResponse]  # type: ignore[assignment]
+    RemoveUser: _aio.UnaryUnaryMultiCallable[_user_pb2.RemoveUserRequest, _user_pb2.RemoveUserResponse]  # type: ignore[assignment]
+    CreateToken: _aio.UnaryUnaryMultiCallable[_user_pb2.CreateTokenRequest, _user_pb2.CreateTokenResponse]  # type: ignore[assignment]
+    RemoveToken: _aio.UnaryUnaryMultiCallable[_user_pb2.RemoveTokenRequest, _user_pb2.RemoveTokenResponse]  # type: ignore[assignment]
+    GetCaller: _aio.UnaryUnaryMultiCallable[_user_pb2.GetCallerRequest, _user_pb2.GetCallerResponse]  # type: ignore[assignment]
+    """Says who the caller is, and which rights the caller has."""
+    Audit: _aio.UnaryStreamMultiCallable[_user_pb2.AuditRequest, _user_pb2.AuditResponse]  # type: ignore[assignment]
+    """Streams the audit records that the caller may see, oldest first."""
+    AppendAudit: _aio.UnaryUnaryMultiCallable[_user_pb2.AppendAuditRequest, _user_pb2.AppendAuditResponse]  # type: ignore[assignment]
     GetNode: _aio.UnaryUnaryMultiCallable[_control_pb2.GetNodeRequest, _control_pb2.GetNodeResponse]  # type: ignore[assignment]
     ListNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesResponse]  # type: ignore[assignment]
     UpdateNode: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]  # type: ignore[assignment]
@@ -300,11 +323,76 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_control_pb2.UnlockKeyResponse, _abc.Awaitable[_control_pb2.UnlockKeyResponse]]: ...
 
     @_abc_1.abstractmethod
-    def CreateAdminCertificate(
+    def CreateUser(
         self,
-        request: _control_pb2.CreateAdminCertificateRequest,
+        request: _user_pb2.CreateUserRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_control_pb2.CreateAdminCertificateResponse, _abc.Awaitable[_control_pb2.CreateAdminCertificateResponse]]: ...
+    ) -> _typing.Union[_user_pb2.CreateUserResponse, _abc.Awaitable[_user_pb2.CreateUserResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def GetUser(
+        self,
+        request: _user_pb2.GetUserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.GetUserResponse, _abc.Awaitable[_user_pb2.GetUserResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListUsers(
+        self,
+        request: _user_pb2.ListUsersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.ListUsersResponse, _abc.Awaitable[_user_pb2.ListUsersResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def UpdateUser(
+        self,
+        request: _user_pb2.UpdateUserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.UpdateUserResponse, _abc.Awaitable[_user_pb2.UpdateUserResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveUser(
+        self,
+        request: _user_pb2.RemoveUserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.RemoveUserResponse, _abc.Awaitable[_user_pb2.RemoveUserResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateToken(
+        self,
+        request: _user_pb2.CreateTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.CreateTokenResponse, _abc.Awaitable[_user_pb2.CreateTokenResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveToken(
+        self,
+        request: _user_pb2.RemoveTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.RemoveTokenResponse, _abc.Awaitable[_user_pb2.RemoveTokenResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def GetCaller(
+        self,
+        request: _user_pb2.GetCallerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.GetCallerResponse, _abc.Awaitable[_user_pb2.GetCallerResponse]]:
+        """Says who the caller is, and which rights the caller has."""
+
+    @_abc_1.abstractmethod
+    def Audit(
+        self,
+        request: _user_pb2.AuditRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_user_pb2.AuditResponse], _abc.AsyncIterator[_user_pb2.AuditResponse]]:
+        """Streams the audit records that the caller may see, oldest first."""
+
+    @_abc_1.abstractmethod
+    def AppendAudit(
+        self,
+        request: _user_pb2.AppendAuditRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.AppendAuditResponse, _abc.Awaitable[_user_pb2.AppendAuditResponse]]: ...
 
     @_abc_1.abstractmethod
     def GetNode(

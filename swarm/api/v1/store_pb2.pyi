@@ -23,6 +23,7 @@ from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
+from swarm.api.v1 import user_pb2 as _user_pb2
 from swarm.api.v1 import volume_pb2 as _volume_pb2
 import builtins as _builtins
 import sys
@@ -55,6 +56,7 @@ class _TableEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Table.ValueType
     TABLE_CHANNEL: _Table.ValueType  # 11
     TABLE_BACKUP_TARGET: _Table.ValueType  # 12
     TABLE_TRANSFER: _Table.ValueType  # 13
+    TABLE_USER: _Table.ValueType  # 14
     TABLE_SECRET: _Table.ValueType  # 20
     TABLE_CONFIG: _Table.ValueType  # 21
     TABLE_IMAGE: _Table.ValueType  # 30
@@ -75,6 +77,7 @@ TABLE_VOLUME_RECORD: Table.ValueType  # 10
 TABLE_CHANNEL: Table.ValueType  # 11
 TABLE_BACKUP_TARGET: Table.ValueType  # 12
 TABLE_TRANSFER: Table.ValueType  # 13
+TABLE_USER: Table.ValueType  # 14
 TABLE_SECRET: Table.ValueType  # 20
 TABLE_CONFIG: Table.ValueType  # 21
 TABLE_IMAGE: Table.ValueType  # 30
@@ -98,6 +101,8 @@ class _ResultCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ResultCode
     RESULT_IN_USE: _ResultCode.ValueType  # 20
     """The object can't be removed because services use it."""
     RESULT_PRECONDITION: _ResultCode.ValueType  # 21
+    RESULT_REFUSED: _ResultCode.ValueType  # 22
+    """The user has no right to make the change."""
 
 class ResultCode(_ResultCode, metaclass=_ResultCodeEnumTypeWrapper): ...
 
@@ -113,6 +118,8 @@ RESULT_ADDRESS_TAKEN: ResultCode.ValueType  # 7
 RESULT_IN_USE: ResultCode.ValueType  # 20
 """The object can't be removed because services use it."""
 RESULT_PRECONDITION: ResultCode.ValueType  # 21
+RESULT_REFUSED: ResultCode.ValueType  # 22
+"""The user has no right to make the change."""
 Global___ResultCode: _TypeAlias = ResultCode  # noqa: Y015
 
 @_typing.final
@@ -132,6 +139,7 @@ class Object(_message.Message):
     CHANNEL_FIELD_NUMBER: _builtins.int
     BACKUP_TARGET_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
@@ -162,6 +170,8 @@ class Object(_message.Message):
     @_builtins.property
     def transfer(self) -> _transfer_pb2.Transfer: ...
     @_builtins.property
+    def user(self) -> _user_pb2.User: ...
+    @_builtins.property
     def secret(self) -> _secret_pb2.Secret: ...
     @_builtins.property
     def config(self) -> _config_pb2.Config: ...
@@ -183,15 +193,16 @@ class Object(_message.Message):
         channel: _problem_pb2.Channel | None = ...,
         backup_target: _backup_pb2.BackupTarget | None = ...,
         transfer: _transfer_pb2.Transfer | None = ...,
+        user: _user_pb2.User | None = ...,
         secret: _secret_pb2.Secret | None = ...,
         config: _config_pb2.Config | None = ...,
         image: _image_pb2.Image | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "volume_record", "channel", "backup_target", "transfer", "secret", "config", "image"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "volume_record", "channel", "backup_target", "transfer", "user", "secret", "config", "image"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -325,6 +336,7 @@ class Transaction(_message.Message):
     PRECONDITIONS_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
     REJECTION_FIELD_NUMBER: _builtins.int
+    AUDIT_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Chosen by the client. A repeated id gets the first result. An empty id is not deduplicated."""
     who: _builtins.str
@@ -338,6 +350,10 @@ class Transaction(_message.Message):
         already has a result.
         """
 
+    @_builtins.property
+    def audit(self) -> _user_pb2.AuditRecord:
+        """This is appended to the audit log if the transaction takes effect."""
+
     def __init__(
         self,
         *,
@@ -346,10 +362,11 @@ class Transaction(_message.Message):
         preconditions: _abc.Iterable[Global___Precondition] | None = ...,
         changes: _abc.Iterable[Global___Change] | None = ...,
         rejection: Global___Result | None = ...,
+        audit: _user_pb2.AuditRecord | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["rejection", b"rejection"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["audit", b"audit", "rejection", b"rejection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "preconditions", b"preconditions", "rejection", b"rejection", "request_id", b"request_id", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit", b"audit", "changes", b"changes", "preconditions", b"preconditions", "rejection", b"rejection", "request_id", b"request_id", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -481,22 +498,26 @@ class SnapshotPiece(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     OBJECTS_FIELD_NUMBER: _builtins.int
     RESULTS_FIELD_NUMBER: _builtins.int
+    AUDIT_RECORDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> Global___SnapshotHeader: ...
     @_builtins.property
     def objects(self) -> _containers.RepeatedCompositeFieldContainer[Global___Object]: ...
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___RememberedResult]: ...
+    @_builtins.property
+    def audit_records(self) -> _containers.RepeatedCompositeFieldContainer[_user_pb2.AuditRecord]: ...
     def __init__(
         self,
         *,
         header: Global___SnapshotHeader | None = ...,
         objects: _abc.Iterable[Global___Object] | None = ...,
         results: _abc.Iterable[Global___RememberedResult] | None = ...,
+        audit_records: _abc.Iterable[_user_pb2.AuditRecord] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "objects", b"objects", "results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_records", b"audit_records", "header", b"header", "objects", b"objects", "results", b"results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

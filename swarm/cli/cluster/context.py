@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import re
 import shutil
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 import click
@@ -17,10 +18,11 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.values import comma_separated
 from swarm.client import contexts
-from swarm.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, default_endpoint, parse_endpoints
+from swarm.client.endpoints import default_endpoint, parse_endpoints
+from swarm.client.tokens import read_token
 from swarm.host import regular_file
+from swarm.model.limits import TOKEN_BYTES_MAX
 
-_FILES = {"ca": CA_FILE, "cert": CERT_FILE, "key": KEY_FILE}
 _TABLE = (
     "table {{.Name}}{{if .Current}} *{{end}}\t{{.Description}}\t{{.DockerEndpoint}}\t{{.Error}}"
 )
@@ -43,28 +45,42 @@ context = DockerGroup(
     "--docker",
     "endpoint",
     type=STRING,
-    help='Set the managers: "host=HOST:PORT,ca=FILE,cert=FILE,key=FILE"',
+    help='Set the managers, as in "host=n1,host=n2" (default: those in the token)',
 )
+@docker_bool_option("--token-stdin", help="Take the user's token from stdin")
 @click.argument("name", metavar="CONTEXT")
 @click.pass_obj
-def create(session: Session, name: str, description: str | None, endpoint: str | None) -> None:
+def create(
+    session: Session, name: str, description: str | None, endpoint: str | None, token_stdin: bool
+) -> None:
     hosts: list[str] = []
-    files: dict[str, str] = {}
     for field in comma_separated(endpoint or ""):
         key, _, value = field.partition("=")
-        if key == "host":
-            hosts.append(value)
-        elif key in _FILES:
-            files[_FILES[key]] = value
-        else:
+        if key != "host":
             raise CliError(
-                f"{key}: unrecognized config key. Use host, ca, cert or key.", EXIT_USAGE
+                f"{key}: unrecognized config key. Use host, and give a token with --token-stdin.",
+                EXIT_USAGE,
             )
-    if not parse_endpoints(hosts):
-        raise CliError('No manager is given. Add --docker "host=HOST:PORT".', EXIT_USAGE)
-    _create_context(session.environment, name, description or "", hosts, files)
+        hosts.append(value)
+    if not (parse_endpoints(hosts) or token_stdin):
+        raise CliError(
+            'No cluster is given. Add --token-stdin or --docker "host=HOST:PORT".', EXIT_USAGE
+        )
+    token = _ask_for_token() if token_stdin else ""
+    _create_context(
+        session.environment, contexts.Context(name, description or "", (*hosts,), token)
+    )
     click.echo(name)
     click.echo(f'Successfully created context "{name}"', err=True)
+
+
+def _ask_for_token() -> str:
+    if sys.stdin.isatty():
+        token: str = click.prompt("Token", hide_input=True, err=True)
+    else:
+        token = sys.stdin.read(TOKEN_BYTES_MAX)
+    read_token(token, "stdin")
+    return token.strip()
 
 
 @context.command("ls", aliases=("list",), help="List contexts")
@@ -77,7 +93,8 @@ def ls(session: Session, format: str | None, quiet: bool) -> None:
     found = [(contexts.DEFAULT, "Current SWARM_HOST based configuration", default)]
     for name in contexts.list_names(environment):
         known = contexts.load(environment, name)
-        found.append((name, known.description, ",".join(known.hosts)))
+        hosts = known.hosts or read_token(known.token, f"context {name}").manager_addresses
+        found.append((name, known.description, ",".join(hosts)))
     chosen = session.context or contexts.current_name(environment)
     rows = [
         {
@@ -114,7 +131,7 @@ def use(session: Session, name: str) -> None:
     _use_context(session.environment, name)
     click.echo(name)
     click.echo(f'Current context is now "{name}"', err=True)
-    for variable in ("SWARM_HOST", "SWARM_CONTEXT"):
+    for variable in ("SWARM_HOST", "SWARM_TOKEN", "SWARM_CONTEXT"):
         if session.environment.get(variable) and name != contexts.current_name(session.environment):
             click.echo(
                 f"Warning: {variable} overrides the active context. Unset it, or use --context.",
@@ -123,14 +140,8 @@ def use(session: Session, name: str) -> None:
             break
 
 
-def _create_context(
-    environment: Mapping[str, str],
-    name: str,
-    description: str,
-    hosts: Sequence[str],
-    files: Mapping[str, str],
-) -> None:
-    """Save a new context with copies of its certificate files."""
+def _create_context(environment: Mapping[str, str], new: contexts.Context) -> None:
+    name = new.name
     if name == contexts.DEFAULT:
         raise CliError('"default" is a reserved context name')
     if not re.fullmatch(contexts.NAME_PATTERN, name):
@@ -141,14 +152,13 @@ def _create_context(
     if name in contexts.list_names(environment):
         raise CliError(f'context "{name}" already exists')
     try:
-        contents = {file: Path(path).read_bytes() for file, path in files.items()}
         folder = contexts.contexts_dir(environment) / name
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise CliError(f"{error.filename}: {error.strerror}") from error
-    for file, content in contents.items():
-        write_atomically(folder / file, content, 0o600)
-    meta = {"description": description, "hosts": list(hosts)}
+    if new.token:
+        write_atomically(folder / contexts.TOKEN_FILE, new.token.encode(), 0o600)
+    meta = {"description": new.description, "hosts": list(new.hosts)}
     write_atomically(folder / contexts.META_FILE, json.dumps(meta).encode(), 0o600)
 
 

@@ -388,22 +388,38 @@ swarmctl compose version
 # Stop and remove all services of this folder. Volumes stay
 swarmctl compose down
 
-# Let alice control the cluster from another machine: copy ~/.swarm there
-swarmctl cert create alice
-# List the certificates, and when they expire
-swarmctl cert ls
-# Give a cluster a name
-swarmctl context create office --docker host=n1
+# Let a CI job deploy the stack shop, and nothing else. This prints its token
+swarmctl user create shop-ci --role deployer --stack shop
+# Let it publish ports too
+swarmctl user update --publish-add 8000-8099 shop-ci
+# List the users and their rights
+swarmctl user ls
+# Show a user's rights and tokens
+swarmctl user inspect shop-ci
+# List the tokens, and when they expire
+swarmctl user token ls
+# Revoke all tokens of a user
+swarmctl user token rm $(swarmctl user token ls --quiet shop-ci)
+# Print another token, which lasts a month
+swarmctl user token create --expiry 720h --description laptop shop-ci
+# Save a token, and give its cluster a name
+echo "$TOKEN" | swarmctl context create office --token-stdin
 # Control this cluster from now on
 swarmctl context use office
 # List the clusters that have a name
 swarmctl context ls
 # Show which cluster you control
 swarmctl context show
+# Show which user you are, and what you may do
+swarmctl whoami
 # Control the cluster of this machine again
 swarmctl context use default
 # Forget a cluster
 swarmctl context rm office
+# Remove a user. Its tokens stop working immediately
+swarmctl user rm shop-ci
+# Show who did what in the last hour
+swarmctl audit --since 1h
 
 # Complete commands with Tab in this shell
 source <(swarmctl completion bash)

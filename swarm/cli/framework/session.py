@@ -16,7 +16,6 @@ class Session:
     """Holds swarmctl's global options and a lazily created client."""
 
     hosts: Sequence[str] = ()
-    certificate_files: Mapping[str, str] = field(default_factory=dict[str, str])
     context: str = ""
     environment: Mapping[str, str] = field(default_factory=lambda: dict(os.environ))
     # If True, the client is optimised for fast startup. A long-running command must set this to
@@ -33,7 +32,6 @@ class Session:
                 self.environment,
                 hosts=self.hosts,
                 context=self.context,
-                certificate_files=self.certificate_files,
                 short_lived=self.short_lived,
             )
         return self._client

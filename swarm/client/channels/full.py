@@ -11,9 +11,10 @@ import grpc
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
+from swarm import api
 from swarm.client.channels import CallError, StatusCode, parse_response, path_of
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
-from swarm.model.acting import ACTS_FOR
+from swarm.model.acting import ACTS_AS, ACTS_FOR, Visitor
 from swarm.model.local_calls import ACCEPTS_LOCAL
 
 _OPTIONS = (
@@ -31,27 +32,31 @@ _TLS_OPTIONS = (*_OPTIONS, ("grpc.ssl_target_name_override", "swarm-manager"))
 class FullChannel:
     """A Channel to `target`.
 
-    `tls` holds the root certificate, the private key and the client's certificate as PEM.
-    `acts_for` names the person on whose behalf all calls are made. With `accepts_local`, a worker
-    answers for its own containers.
+    With `credentials`, it uses mutual TLS. `acts_for` and `acts_as` name the person on whose behalf
+    all calls are made. With `accepts_local`, a worker answers for its own containers.
     """
 
     def __init__(
         self,
         target: str,
-        tls: tuple[bytes, bytes, bytes] | None = None,
+        credentials: api.Credentials | None = None,
         acts_for: str = "",
         *,
+        acts_as: Visitor | None = None,
         accepts_local: bool = False,
     ) -> None:
         self._metadata = ((ACTS_FOR, acts_for),) if acts_for else ()
+        if acts_as is not None:
+            self._metadata += ((ACTS_AS, acts_as.to_header()),)
         if accepts_local:
             self._metadata += ((ACCEPTS_LOCAL, "true"),)
-        if tls is None:
+        if credentials is None:
             self._channel = grpc.insecure_channel(target, options=_OPTIONS)
         else:
-            credentials = grpc.ssl_channel_credentials(*tls)
-            self._channel = grpc.secure_channel(target, credentials, options=_TLS_OPTIONS)
+            tls = grpc.ssl_channel_credentials(
+                credentials.root_certificate_pem, credentials.key_pem, credentials.certificate_pem
+            )
+            self._channel = grpc.secure_channel(target, tls, options=_TLS_OPTIONS)
 
     def call(self, method: MethodDescriptor, request: Any, timeout: float | None = None) -> Any:
         requests = "stream" if method.client_streaming else "unary"

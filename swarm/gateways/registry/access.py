@@ -45,7 +45,7 @@ class Access:
         if certificate_der:
             with suppress(SecurityError):
                 identity = identity_of(ssl.DER_cert_to_PEM_cert(certificate_der).encode())
-                if identity.role is Role.ADMIN:
+                if identity.role is Role.USER:
                     return f"admin {identity.name}"
         with suppress(ValueError):
             pair = base64.b64decode(authorization.partition(" ")[2]).decode()

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.host.background import cancel_and_wait
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.attach import AttachBroker
 from swarm.manager.core.validate import FailedPrecondition, InvalidRequest, resolve
@@ -26,7 +26,7 @@ class AttachMethods(ControlRequests):
     attached: AttachBroker
 
     async def Attach(
-        self, request_iterator: AsyncIterator[api.AttachInput], context: Context
+        self, request_iterator: AsyncIterator[api.AttachInput], context: CallContext
     ) -> AsyncIterator[api.AttachOutput]:
         await self.read(context)
         first = await anext(request_iterator, None)

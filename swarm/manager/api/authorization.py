@@ -1,7 +1,8 @@
-"""The roles that may call each gRPC method of a manager.
+"""The kinds of peers that may call each gRPC method of a manager.
 
-Methods that are not in `ALLOWED` are denied. A caller's role is the OU of its certificate, or LOCAL
-on the unix socket, which is protected by file permissions.
+Methods that are not in `ALLOWED` are denied. A peer's role is the OU of its certificate, or LOCAL
+on the unix socket, which is protected by file permissions. A user's own rights are checked later,
+by `guard.py`.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -10,12 +11,11 @@ from typing import Final
 import grpc.aio
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
-from swarm.model.acting import ACTS_FOR, describe_author, is_valid_name
 from swarm.security import roles
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied
 
-_USERS: Final = frozenset({Role.LOCAL, Role.ADMIN})
+_USERS: Final = frozenset({Role.LOCAL, Role.USER})
 _ON_THE_NODE: Final = frozenset({Role.LOCAL})
 _MANAGERS: Final = frozenset({Role.MANAGER})
 _NODES: Final = frozenset({Role.MANAGER, Role.WORKER})
@@ -57,66 +57,46 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     **{_CONTROL + name: _USERS for name in ("ReadRoot", "CommitContainer", "WatchManagers")},
     # Only managers may register an image. They do so once the image is stored on a node.
     _CONTROL + "RegisterImages": _MANAGERS,
+    _CONTROL + "AppendAudit": _MANAGERS,
     # The registry subprocess requests its TLS certificate from the manager on the same node.
     _CONTROL + "CreateRegistryCertificate": _ON_THE_NODE,
     # Image transfers run on the node that receives the request and are never forwarded.
     **{_CONTROL + name: _USERS for name in ("LoadImage", "SaveImage", "PullImage", "BuildImage")},
-    **{_CONTROL + name: _USERS for name in ("PushImage", "ResolveImages")},
+    **{_CONTROL + name: _USERS for name in ("PushImage", "ResolveImages", "Audit")},
 }
 
 RAFT_METHODS: Final = frozenset(name for name in ALLOWED if name.startswith("/swarm.api.v1.Raft/"))
 
-# This header identifies the user who made a forwarded request. Only managers may set it.
-FORWARDED_FOR: Final = "swarm-forwarded-for"
 
-
-def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Caller:
-    """Identify the caller by certificate or unix socket. Raise SecurityError if that fails."""
-    caller = roles.caller_from_auth_context(context.auth_context())
-    if caller.role is Role.LOCAL:
-        return roles.local_caller(roles.uid_of_peer(context.peer()))
-    return caller
-
-
-def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bool]:
-    """Return the user who made the call, and whether another manager forwarded it.
-
-    If the user acts for somebody else, both are named, as in "root for anna".
-    """
-    caller = caller_of(context)
-    metadata = dict(context.invocation_metadata() or ())
-    forwarded_for = metadata.get(FORWARDED_FOR)
-    if caller.role is Role.MANAGER:
-        if not forwarded_for:
-            raise AccessDenied("a manager calls the control API only to pass a request on")
-        return str(forwarded_for), True
-    acts_for = str(metadata.get(ACTS_FOR, ""))
-    if acts_for and not is_valid_name(acts_for):
-        raise AccessDenied(f"The header {ACTS_FOR} must hold a short name without spaces.")
-    return describe_author(caller.who, acts_for), False
+def peer_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Peer:
+    """Identify the peer by certificate or unix socket. Raise SecurityError if that fails."""
+    peer = roles.peer_from_auth_context(context.auth_context())
+    if peer.role is Role.LOCAL:
+        return roles.local_peer(roles.uid_of_peer(context.peer()))
+    return peer
 
 
 def check_certificates(
-    cluster_id: Callable[[], str], refuse: Callable[[roles.Caller, str], Awaitable[str]]
+    cluster_id: Callable[[], str], refuse: Callable[[roles.Peer, str], Awaitable[str]]
 ) -> "Callable[[grpc.aio.ServicerContext[object, object], str], Awaitable[str | None]]":
     """Return an authorization check for an `Interceptor`.
 
-    `refuse(caller, method)` returns a reason to deny a caller with a valid certificate, such as a
-    removed node. It returns "" to allow the call. The check returns the caller's node id if the
+    `refuse(peer, method)` returns a reason to deny a peer with a valid certificate, such as a
+    removed node. It returns "" to allow the call. The check returns the peer's node id if the
     method is one that workers may call.
     """
 
     async def check(context: "grpc.aio.ServicerContext[object, object]", method: str) -> str | None:
-        caller = caller_of(context)
-        roles.authorize(caller, method, ALLOWED, cluster_id=cluster_id())
-        refused = await refuse(caller, method)
+        peer = peer_of(context)
+        roles.authorize(peer, method, ALLOWED, cluster_id=cluster_id())
+        refused = await refuse(peer, method)
         if refused:
             raise AccessDenied(refused)
-        return caller.node_id if Role.WORKER in ALLOWED[method] else None
+        return peer.node_id if Role.WORKER in ALLOWED[method] else None
 
     return check
 
 
-async def refuse_nobody(caller: roles.Caller, method: str) -> str:  # noqa: ARG001
-    """Accept every caller. The unix socket uses this, since its callers are local users."""
+async def refuse_nobody(peer: roles.Peer, method: str) -> str:  # noqa: ARG001
+    """Accept every peer. The unix socket uses this, since its peers are local users."""
     return ""

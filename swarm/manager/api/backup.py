@@ -1,15 +1,13 @@
 """The control API method that streams a backup from a running manager."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
 import grpc.aio
 
 from swarm import api
-from swarm.manager.api.authorization import who_of
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
@@ -18,15 +16,13 @@ from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.storage.backup import BackupError, BackupWriter, check_passphrase
 from swarm.model.units import join_names
 
-log = logging.getLogger(__name__)
-
 
 @dataclass
 class BackupMethods(ControlRequests):
     image_nodes: ImageNodes
 
     async def Backup(
-        self, request: api.BackupRequest, context: Context
+        self, request: api.BackupRequest, context: CallContext
     ) -> AsyncIterator[api.BackupResponse]:
         """Stream an encrypted snapshot of everything committed before the call, and the images.
 
@@ -39,9 +35,7 @@ class BackupMethods(ControlRequests):
             raise InvalidRequest(str(error)) from None
         await self.read(context)
         self.require_cluster()
-        who, _ = who_of(context)
         image = self.manager.core.consensus.store_image()
-        log.info("a backup at index %d for %s", image.header.index, who)
         digests, warning = ([], "") if request.without_images else _find_images(self.store)
         writer = await asyncio.to_thread(BackupWriter, request.passphrase)
         yield api.BackupResponse(begins=True, data=writer.header)

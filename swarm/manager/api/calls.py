@@ -9,7 +9,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import grpc
 import grpc.aio
@@ -19,7 +19,7 @@ from swarm import api
 from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.host.background import cancel_and_wait
-from swarm.manager.api.authorization import FORWARDED_FOR
+from swarm.manager.api.callers import FORWARDED_FOR
 from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Check, Context, status_of
 from swarm.manager.core.validate import InvalidRequest
@@ -50,7 +50,7 @@ _REQUESTS = {
 }
 
 _Item = TypeVar("_Item", api.Call, api.CallAnswer)
-Metadata = Iterable[tuple[str, str]]
+Metadata = Iterable[tuple[str, str | bytes]]
 
 
 class ControlWithCalls:
@@ -67,7 +67,8 @@ class ControlWithCalls:
         self, request_iterator: AsyncIterator[api.CallBatch], context: Context
     ) -> AsyncIterator[api.CallAnswerBatch]:
         answers: asyncio.Queue[api.CallAnswer | None] = asyncio.Queue()
-        caller = _Caller(context.peer(), context.auth_context())
+        headers = dict(context.invocation_metadata() or ())
+        caller = _Caller(context.peer(), context.auth_context(), headers)
         answering = asyncio.create_task(self._answer_all(request_iterator, caller, answers))
         try:
             while together := await _next_batch(answers):
@@ -130,6 +131,7 @@ class _Caller:
 
     peer: str
     auth_context: Mapping[str, Iterable[bytes]]
+    headers: Mapping[str, str | bytes]
 
 
 class _CallContext:
@@ -147,7 +149,8 @@ class _CallContext:
         return self._caller.auth_context
 
     def invocation_metadata(self) -> Metadata:
-        return ((FORWARDED_FOR, self._forwarded_for),) if self._forwarded_for else ()
+        # Without the stream's headers, a gateway's visitor would get the gateway's own rights.
+        return {**self._caller.headers, FORWARDED_FOR: self._forwarded_for}.items()
 
     def time_remaining(self) -> float | None:
         return None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
@@ -182,7 +185,7 @@ class CallStream:
                 method=method,
                 request=serialized,
                 timeout_ms=max(1, int(1e3 * timeout)) if timeout is not None else 0,
-                forwarded_for=dict(metadata).get(FORWARDED_FOR, ""),
+                forwarded_for=cast("bytes", dict(metadata).get(FORWARDED_FOR, b"")),
             )
             try:
                 async with asyncio.timeout(timeout):

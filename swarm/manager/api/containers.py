@@ -12,8 +12,8 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.container_pb2_grpc import ContainerNodeStub
 from swarm.manager.agents import Agents
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.images import ImageMethods
-from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import on_leader
 from swarm.manager.core.validate import (
     FailedPrecondition,
@@ -35,10 +35,10 @@ class ContainerMethods(ImageMethods):
 
     @on_leader
     async def StartContainer(
-        self, request: api.StartContainerRequest, who: str
+        self, request: api.StartContainerRequest, caller: api.Caller
     ) -> api.StartContainerResponse:
         done = await self.commit(
-            request.request_id, lambda: containers.start(self.store, request, who)
+            caller, request.request_id, lambda: containers.start(self.store, request, caller.who)
         )
         # If the request has changed nothing, the service's version is the older one.
         service = self.store.service(request.service_id)
@@ -47,33 +47,35 @@ class ContainerMethods(ImageMethods):
 
     @on_leader
     async def StopContainer(
-        self, request: api.StopContainerRequest, who: str
+        self, request: api.StopContainerRequest, caller: api.Caller
     ) -> api.StopContainerResponse:
-        await self.commit(request.request_id, lambda: containers.stop(self.store, request, who))
+        await self.commit(
+            caller, request.request_id, lambda: containers.stop(self.store, request, caller.who)
+        )
         return api.StopContainerResponse()
 
     @on_leader
     async def KillContainer(
-        self, request: api.KillContainerRequest, who: str
+        self, request: api.KillContainerRequest, caller: api.Caller
     ) -> api.KillContainerResponse:
         def build() -> api.Transaction:
-            return containers.kill(self.store, request, who)
+            return containers.kill(self.store, request, caller.who)
 
         if self.is_done(request.request_id) or containers.ends_run(self.store, request):
-            await self.commit(request.request_id, build)
+            await self.commit(caller, request.request_id, build)
             return api.KillContainerResponse()
         async with self._agent_of(request.task_id) as agent:
             return await agent.KillContainer(request)
 
     async def ReadFiles(
-        self, request: api.ReadFilesRequest, context: Context
+        self, request: api.ReadFilesRequest, context: CallContext
     ) -> AsyncIterator[api.ReadFilesResponse]:
         async with self._agent_of(request.task_id, context) as agent:
             async for piece in agent.ReadFiles(request):
                 yield piece
 
     async def WriteFiles(
-        self, request_iterator: AsyncIterator[api.WriteFilesRequest], context: Context
+        self, request_iterator: AsyncIterator[api.WriteFilesRequest], context: CallContext
     ) -> api.WriteFilesResponse:
         first = await anext(request_iterator, api.WriteFilesRequest())
 
@@ -89,14 +91,14 @@ class ContainerMethods(ImageMethods):
                 return await call
 
     async def ReadRoot(
-        self, request: api.ReadRootRequest, context: Context
+        self, request: api.ReadRootRequest, context: CallContext
     ) -> AsyncIterator[api.ReadRootResponse]:
         async with self._agent_of(request.task_id, context) as agent:
             async for piece in agent.ReadRoot(request):
                 yield piece
 
     async def CommitContainer(
-        self, request: api.CommitContainerRequest, context: Context
+        self, request: api.CommitContainerRequest, context: CallContext
     ) -> api.CommitContainerResponse:
         names = [images.normal_name(request.name)] if request.name else []
         async with self._agent_of(request.task_id, context) as agent:
@@ -111,14 +113,14 @@ class ContainerMethods(ImageMethods):
         return answer
 
     async def ListProcesses(
-        self, request: api.ListProcessesRequest, context: Context
+        self, request: api.ListProcessesRequest, context: CallContext
     ) -> api.ListProcessesResponse:
         async with self._agent_of(request.task_id, context) as agent:
             return await agent.ListProcesses(request)
 
     @asynccontextmanager
     async def _agent_of(
-        self, task_id: str, context: Context | None = None
+        self, task_id: str, context: CallContext | None = None
     ) -> AsyncGenerator[ContainerNodeAsyncStub]:
         """Yield a gRPC stub for the task's node. Raise InvalidRequest if it is unreachable.
 

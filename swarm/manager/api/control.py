@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from swarm.manager.api.attach import AttachMethods
+from swarm.manager.api.audit import AuditMethods
 from swarm.manager.api.backup import BackupMethods
 from swarm.manager.api.cluster import ClusterMethods
 from swarm.manager.api.containers import ContainerMethods
@@ -19,6 +20,7 @@ from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.api.transfers import TransferMethods
+from swarm.manager.api.users import UserMethods
 from swarm.manager.api.volumes import VolumeMethods
 from swarm.manager.api.watch import WatchMethods
 
@@ -26,6 +28,7 @@ from swarm.manager.api.watch import WatchMethods
 @dataclass
 class ControlApi(
     AttachMethods,
+    AuditMethods,
     BackupMethods,
     ClusterMethods,
     ContainerMethods,
@@ -42,6 +45,7 @@ class ControlApi(
     StackMethods,
     TaskMethods,
     TransferMethods,
+    UserMethods,
     VolumeMethods,
     WatchMethods,
 ):

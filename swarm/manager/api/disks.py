@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.agents import Agents, measure_disks
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate.unused_images import describe_item
@@ -17,7 +17,7 @@ class DiskMethods(ControlRequests):
     agents: Agents
 
     async def DiskUsage(
-        self, request: api.DiskUsageRequest, context: Context
+        self, request: api.DiskUsageRequest, context: CallContext
     ) -> AsyncIterator[api.NodeDiskUsage]:
         await self.read(context)
         usage_by_node = await measure_disks(self.agents)

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer
-from swarm.manager.api.authorization import caller_of
+from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
@@ -45,7 +45,7 @@ class DispatcherApi(DispatcherServicer):
     async def Session(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.AgentMessage], context: Context
     ) -> AsyncIterator[api.ManagerMessage | bytes]:
-        node_id = caller_of(context).node_id
+        node_id = peer_of(context).node_id
         if not self._sessions.allows(node_id, time.monotonic()):
             raise Unavailable("This agent connects too often. It tries again in a moment.")
         async with self._open_sessions.admit_call(node_id):
@@ -69,7 +69,7 @@ class DispatcherApi(DispatcherServicer):
         The read is linearizable, because a lagging follower may not know the image yet.
         """
         await self._manager.read(READ_TIMEOUT_S)
-        node_id = caller_of(context).node_id
+        node_id = peer_of(context).node_id
         if request.pulled_reference:
             return self._find_pulled(node_id, request.pulled_reference)
         store, wanted = self._manager.store, request.digest or request.reference
@@ -93,7 +93,7 @@ class DispatcherApi(DispatcherServicer):
     async def ReleaseImages(
         self, request: api.ReleaseImagesRequest, context: Context
     ) -> api.ReleaseImagesResponse:
-        node_id = caller_of(context).node_id
+        node_id = peer_of(context).node_id
         if not self._manager.core.is_leader_ready:
             raise Unavailable("This manager is not the leader.")
         if not self._releases.allows(node_id, time.monotonic()):
@@ -110,9 +110,7 @@ class DispatcherApi(DispatcherServicer):
     async def Attach(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.AttachOutput], context: Context
     ) -> AsyncIterator[api.AttachInput]:
-        async for message in self._attached.serve_agent(
-            caller_of(context).node_id, request_iterator
-        ):
+        async for message in self._attached.serve_agent(peer_of(context).node_id, request_iterator):
             yield message
 
     async def _read_messages(

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from itertools import islice
 
 from swarm import api
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.cluster_events import events_of
 from swarm.manager.core.event_history import EventCounter
@@ -20,7 +20,7 @@ _KINDS_NOT_IN_HISTORY = frozenset({"container", "image", "volume"})
 
 class EventMethods(ControlRequests):
     async def Events(
-        self, request: api.EventsRequest, context: Context
+        self, request: api.EventsRequest, context: CallContext
     ) -> AsyncIterator[api.EventsResponse]:
         await self.read(context)
         with self.manager.watches.open() as watch:

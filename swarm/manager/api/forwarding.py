@@ -1,6 +1,6 @@
 """Forward requests from a follower to the leader.
 
-A request is forwarded at most one hop and carries the user's identity. `core.requests.Route`
+A request is forwarded at most one hop and names its caller. `core.requests.Route`
 decides where to send a request and when to retry it.
 """
 
@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import grpc
 import grpc.aio
 
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.manager.api.authorization import FORWARDED_FOR, who_of
+from swarm.manager.api.callers import FORWARDED_FOR, CallContext
 from swarm.manager.api.calls import CallStream
-from swarm.manager.api.interceptor import Context
 from swarm.manager.core import requests
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
@@ -46,9 +46,9 @@ class Forwarding:
 
     async def on_leader(
         self,
-        context: Context,
+        context: CallContext,
         request: Request,
-        here: Callable[[Request, str], Awaitable[Response]],
+        here: Callable[[Request, api.Caller], Awaitable[Response]],
         method: str,
         timeout_s: float = 3600.0,
     ) -> Response:
@@ -57,19 +57,18 @@ class Forwarding:
         `here` is the local handler, and `method` is the RPC to call on the leader. If there is no
         leader, wait for one until the caller's deadline, but at most `timeout_s`.
         """
-        who, forwarded = who_of(context)
         if getattr(request, "request_id", None) == "":
             # The request needs an id, so that a retry after a leader change takes effect only once.
             request.request_id = secrets.token_hex(16)  # type: ignore[attr-defined]
         timeout_s = min(context.time_remaining() or _DEADLINE_S, timeout_s)
-        route = requests.Route(forwarded, time.monotonic() + timeout_s - _ANSWER_S)
+        route = requests.Route(context.is_forwarded, time.monotonic() + timeout_s - _ANSWER_S)
         while True:
             try:
                 match self._next_hop(route):
                     case requests.HandleLocally():
-                        return await here(request, who)
+                        return await here(request, context.caller)
                     case requests.ForwardToLeader() as leader:
-                        return await self._ask_leader(request, who, method, leader)
+                        return await self._ask_leader(request, context.caller, method, leader)
                     case requests.NoLeader():
                         raise Unavailable(self.manager.no_leader_message())
             except Unavailable:
@@ -89,15 +88,14 @@ class Forwarding:
         )
 
     async def _ask_leader(
-        self, request: object, who: str, method: str, leader: requests.ForwardToLeader
+        self, request: object, caller: api.Caller, method: str, leader: requests.ForwardToLeader
     ) -> Any:
         address = self.manager.member_address(leader.raft_id)
         if not address:
             raise Unavailable(self.manager.no_leader_message())
         rpc = getattr(await self._control_of(address), method)
-        call = asyncio.ensure_future(
-            rpc(request, metadata=((FORWARDED_FOR, who),), timeout=leader.timeout_s)
-        )
+        metadata = ((FORWARDED_FOR, caller.SerializeToString()),)
+        call = asyncio.ensure_future(rpc(request, metadata=metadata, timeout=leader.timeout_s))
         changed = asyncio.ensure_future(self._wait_for_new_leader(leader))
         try:
             await asyncio.wait({call, changed}, return_when=asyncio.FIRST_COMPLETED)

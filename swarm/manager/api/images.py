@@ -8,8 +8,7 @@ from dataclasses import dataclass
 import grpc.aio
 
 from swarm import api
-from swarm.manager.api.authorization import who_of
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import images, registry
@@ -26,13 +25,13 @@ class ImageMethods(ControlRequests):
     image_nodes: ImageNodes
 
     async def ListImages(
-        self, request: api.ListImagesRequest, context: Context
+        self, request: api.ListImagesRequest, context: CallContext
     ) -> api.ListImagesResponse:
         await self.read(context)
         return api.ListImagesResponse(images=self.store.images())
 
     async def GetImage(
-        self, request: api.GetImageRequest, context: Context
+        self, request: api.GetImageRequest, context: CallContext
     ) -> api.GetImageResponse:
         await self.read(context)
         image = images.resolve(self.store, request.reference)
@@ -47,7 +46,7 @@ class ImageMethods(ControlRequests):
         return api.GetImageResponse(image=image, config=found.config, layer_bytes=found.layer_bytes)
 
     async def ResolveImages(
-        self, request: api.ResolveImagesRequest, context: Context
+        self, request: api.ResolveImagesRequest, context: CallContext
     ) -> AsyncIterator[api.ResolveImagesResponse]:
         """Resolve image references to digests.
 
@@ -72,18 +71,21 @@ class ImageMethods(ControlRequests):
         )
 
     @on_leader
-    async def TagImage(self, request: api.TagImageRequest, who: str) -> api.TagImageResponse:
+    async def TagImage(
+        self, request: api.TagImageRequest, caller: api.Caller
+    ) -> api.TagImageResponse:
         await self.commit(
+            caller,
             request.request_id,
             lambda: images.tag(
-                self.store, request.source, request.target, who, request.build_digests
+                self.store, request.source, request.target, caller.who, request.build_digests
             ),
         )
         return api.TagImageResponse()
 
     @on_leader
     async def RemoveImage(
-        self, request: api.RemoveImageRequest, who: str
+        self, request: api.RemoveImageRequest, caller: api.Caller
     ) -> api.RemoveImageResponse:
         if self.is_done(request.request_id):
             return api.RemoveImageResponse(untagged=[request.reference])
@@ -92,21 +94,21 @@ class ImageMethods(ControlRequests):
         def build() -> api.Transaction:
             nonlocal removal
             store = self.store
-            removal = images.remove(store, request.reference, request.force, who)
+            removal = images.remove(store, request.reference, request.force, caller.who)
             return removal.transaction
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         return api.RemoveImageResponse(untagged=removal.untagged, deleted=removal.deleted)
 
     async def PruneImages(
-        self, request: api.PruneImagesRequest, context: Context
+        self, request: api.PruneImagesRequest, context: CallContext
     ) -> api.PruneImagesResponse:
         answer = api.PruneImagesResponse()
         if not request.only_caches:
             answer = await self.forwarding.on_leader(
                 context, request, self._prune_images, "PruneImages"
             )
-        if not (who_of(context)[1] or request.detach):
+        if not (context.is_forwarded or request.detach):
             caches = not request.image_ids
             freed_by_node = await self.image_nodes.prune_images(
                 api.PruneNodeRequest(
@@ -121,15 +123,17 @@ class ImageMethods(ControlRequests):
 
     @on_leader
     async def RegisterImages(
-        self, request: api.RegisterImagesRequest, who: str
+        self, request: api.RegisterImagesRequest, caller: api.Caller
     ) -> api.RegisterImagesResponse:
         await self.commit(
-            request.request_id, lambda: images.register(self.store, request.images, who)
+            caller,
+            request.request_id,
+            lambda: images.register(self.store, request.images, caller.who),
         )
         return api.RegisterImagesResponse()
 
     async def LoadImage(
-        self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
+        self, request_iterator: AsyncIterator[api.LoadImageRequest], context: CallContext
     ) -> api.LoadImageResponse:
         async with self.image_nodes.local_agent() as node:
             upload = Upload(request_iterator)
@@ -140,7 +144,7 @@ class ImageMethods(ControlRequests):
         return loaded
 
     async def SaveImage(
-        self, request: api.SaveImageRequest, context: Context
+        self, request: api.SaveImageRequest, context: CallContext
     ) -> AsyncIterator[api.SaveImageResponse]:
         await self.read(context)
         found = [
@@ -153,7 +157,7 @@ class ImageMethods(ControlRequests):
                 yield piece
 
     async def PullImage(
-        self, request: api.PullImageRequest, context: Context
+        self, request: api.PullImageRequest, context: CallContext
     ) -> AsyncIterator[api.ImageProgress]:
         images.parse_reference(request.reference)
         if registry.is_own(self.store, request.reference):
@@ -166,7 +170,7 @@ class ImageMethods(ControlRequests):
                 yield progress
 
     async def PushImage(
-        self, request: api.PushImageRequest, context: Context
+        self, request: api.PushImageRequest, context: CallContext
     ) -> AsyncIterator[api.ImageProgress]:
         await self.read(context)
         request.reference = images.normal_name(request.reference)
@@ -179,7 +183,7 @@ class ImageMethods(ControlRequests):
                 yield progress
 
     async def BuildImage(
-        self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
+        self, request_iterator: AsyncIterator[api.BuildImageRequest], context: CallContext
     ) -> AsyncIterator[api.ImageProgress]:
         await self.read(context)
         async with self.image_nodes.local_agent() as node:
@@ -202,7 +206,7 @@ class ImageMethods(ControlRequests):
                 ]
             yield request
 
-    async def register_former(self, found: Sequence[api.Image], context: Context) -> None:
+    async def register_former(self, found: Sequence[api.Image], context: CallContext) -> None:
         """Add this node's images from a former cluster, under the names that are still free."""
         await self.read(context)
         # The node must serve images first. Otherwise the leader would choose other keepers.
@@ -212,12 +216,12 @@ class ImageMethods(ControlRequests):
                 if image.names:
                     await self._register_local([image], context)
 
-    async def _register_local(self, found: Sequence[api.Image], context: Context) -> None:
+    async def _register_local(self, found: Sequence[api.Image], context: CallContext) -> None:
         if found:
             await self._register_images(found, self.image_nodes.own_node_id, context)
 
     async def _register_images(
-        self, found: Sequence[api.Image], keeper_node_id: str, context: Context
+        self, found: Sequence[api.Image], keeper_node_id: str, context: CallContext
     ) -> None:
         request = api.RegisterImagesRequest(images=found)
         for image in request.images:
@@ -225,15 +229,15 @@ class ImageMethods(ControlRequests):
         await self.RegisterImages(request, context)
 
     async def _prune_images(
-        self, request: api.PruneImagesRequest, who: str
+        self, request: api.PruneImagesRequest, caller: api.Caller
     ) -> api.PruneImagesResponse:
         removal = Removal()
 
         def build() -> api.Transaction:
             nonlocal removal
             among = frozenset(request.image_ids)
-            removal = images.prune(self.store, request.all, who, among)
+            removal = images.prune(self.store, request.all, caller.who, among)
             return removal.transaction
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         return api.PruneImagesResponse(untagged=removal.untagged, deleted=removal.deleted)

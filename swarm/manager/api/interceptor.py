@@ -29,6 +29,8 @@ _STATUS = {
     ErrorCode.CONFLICT: grpc.StatusCode.ABORTED,
     ErrorCode.ALREADY_EXISTS: grpc.StatusCode.ALREADY_EXISTS,
     ErrorCode.FAILED_PRECONDITION: grpc.StatusCode.FAILED_PRECONDITION,
+    ErrorCode.REFUSED: grpc.StatusCode.PERMISSION_DENIED,
+    ErrorCode.UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
 }
 
 Context = grpc.aio.ServicerContext[Any, Any]

@@ -15,7 +15,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesServicer, JoinServicer, JoinStub
-from swarm.manager.api.authorization import caller_of
+from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.dispatcher.sessions import manager_addresses
@@ -23,9 +23,10 @@ from swarm.manager.core.store import View
 from swarm.manager.core.validate import ErrorCode, FailedPrecondition, InvalidRequest, node
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
+from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
 from swarm.model.rate_limit import TokenBucket
-from swarm.security.certificates import KeyPair, Role, issue_node_certificate, node_id_of
+from swarm.security.certificates import KeyPair, Role, issue_node_certificate, key_id_of_request
 from swarm.security.errors import AccessDenied
 from swarm.security.tokens import tokens_equal
 
@@ -111,10 +112,16 @@ class JoinApi(ControlRequests, JoinServicer):
         role = _role_of_token(request.token, cluster)
         if role == api.NODE_ROLE_MANAGER and request.cannot_manage:
             raise FailedPrecondition(request.cannot_manage)
-        node_id = node_id_of(request.csr_pem)
+        node_id = key_id_of_request(request.csr_pem)
         known = self.store.node(node_id)
         if known is None:
-            await self.commit("", lambda: self._join_transaction(request, node_id, role))
+            caller = api.Caller(
+                kind=api.CALLER_KIND_JOINING_NODE,
+                who=f"{NODE_ROLE.name_of(role)}'s join token",
+                address=request.address,
+                method="JoinCluster",
+            )
+            await self.commit(caller, "", lambda: self._join_transaction(request, node_id, role))
         elif known.role != role:
             raise _role_mismatch(known)
         certificate = sign_node_request(cluster, request.csr_pem, node_id, role)
@@ -151,7 +158,7 @@ class CertificatesApi(CertificatesServicer):
         self, request: api.RenewCertificateRequest, context: Context
     ) -> api.RenewCertificateResponse:
         await self._manager.read(5.0)
-        return renew_certificate(self._manager.store, caller_of(context).node_id, request.csr_pem)
+        return renew_certificate(self._manager.store, peer_of(context).node_id, request.csr_pem)
 
 
 def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCertificateResponse:

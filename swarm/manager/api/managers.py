@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersServicer
-from swarm.manager.api.authorization import caller_of
+from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.attach import AttachBroker
 from swarm.manager.errors import Unavailable
@@ -34,7 +34,7 @@ class ManagersApi(ManagersServicer):
         """Add the calling node to the Raft group. Followers reply with UNAVAILABLE."""
         if not self._manager.core.is_leader_ready:
             raise Unavailable(self._manager.no_leader_message())
-        node_id = caller_of(context).node_id
+        node_id = peer_of(context).node_id
         raft_id = await self._manager.join_raft(node_id, request.address, request.join_address)
         return api.JoinRaftResponse(raft_id=raft_id, members=self._manager.store.members())
 

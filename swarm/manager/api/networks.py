@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.agents import Agents, examine_networks
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.network_diagnosis import list_conflicts, list_faults
 from swarm.manager.core.validate import networks, resolve
@@ -18,22 +18,24 @@ class NetworkMethods(ControlRequests):
 
     @on_leader
     async def CreateNetwork(
-        self, request: api.CreateNetworkRequest, who: str
+        self, request: api.CreateNetworkRequest, caller: api.Caller
     ) -> api.CreateNetworkResponse:
         async with self.subnet_lock:
             key = await self.create_object(
-                request.request_id, lambda ids: networks.create(self.store, request.spec, ids, who)
+                caller,
+                request.request_id,
+                lambda ids: networks.create(self.store, request.spec, ids, caller.who),
             )
         return api.CreateNetworkResponse(network=self.written_object(api.Network, key))
 
     async def GetNetwork(
-        self, request: api.GetNetworkRequest, context: Context
+        self, request: api.GetNetworkRequest, context: CallContext
     ) -> api.GetNetworkResponse:
         await self.read(context)
         return api.GetNetworkResponse(network=networks.find_network(self.store, request.reference))
 
     async def ListNetworks(
-        self, request: api.ListNetworksRequest, context: Context
+        self, request: api.ListNetworksRequest, context: CallContext
     ) -> api.ListNetworksResponse:
         await self.read(context)
         stored = self.store.rows(api.Network)
@@ -41,16 +43,18 @@ class NetworkMethods(ControlRequests):
 
     @on_leader
     async def RemoveNetwork(
-        self, request: api.RemoveNetworkRequest, who: str
+        self, request: api.RemoveNetworkRequest, caller: api.Caller
     ) -> api.RemoveNetworkResponse:
         if self.is_done(request.request_id):
             return api.RemoveNetworkResponse(network_id=request.reference)
         key = networks.find_network(self.store, request.reference).id
-        await self.commit(request.request_id, lambda: networks.remove(self.store, key, who))
+        await self.commit(
+            caller, request.request_id, lambda: networks.remove(self.store, key, caller.who)
+        )
         return api.RemoveNetworkResponse(network_id=key)
 
     async def DiagnoseNetworks(
-        self, request: api.DiagnoseNetworksRequest, context: Context
+        self, request: api.DiagnoseNetworksRequest, context: CallContext
     ) -> api.DiagnoseNetworksResponse:
         await self.read(context)
         nodes = list(self.store.nodes())

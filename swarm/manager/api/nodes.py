@@ -3,13 +3,15 @@
 from swarm import api
 from swarm.host.background import cooperative_iter
 from swarm.manager.api import requests
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.views import node_view
 from swarm.manager.core.validate import node, resolve
 
 
 class NodeMethods(requests.ControlRequests):
-    async def GetNode(self, request: api.GetNodeRequest, context: Context) -> api.GetNodeResponse:
+    async def GetNode(
+        self, request: api.GetNodeRequest, context: CallContext
+    ) -> api.GetNodeResponse:
         """Return a node. If it is a manager whose reachability is unknown, ask the leader."""
         await self.read(context)
         found = node_view(self._resolve_node(request.reference), self.manager)
@@ -24,7 +26,7 @@ class NodeMethods(requests.ControlRequests):
         )
 
     async def ListNodes(
-        self, request: api.ListNodesRequest, context: Context
+        self, request: api.ListNodesRequest, context: CallContext
     ) -> api.ListNodesResponse:
         """List all nodes. This runs on the leader, since only it knows which managers are up."""
         return await self.forwarding.on_leader(
@@ -32,16 +34,24 @@ class NodeMethods(requests.ControlRequests):
         )
 
     @requests.on_leader
-    async def UpdateNode(self, request: api.UpdateNodeRequest, who: str) -> api.UpdateNodeResponse:
+    async def UpdateNode(
+        self, request: api.UpdateNodeRequest, caller: api.Caller
+    ) -> api.UpdateNodeResponse:
         core, index = self.manager.core, requests.index_of(request)
 
         def build() -> api.Transaction:
             reachable = self.manager.reachable_members() or frozenset[int]()
             return node.update(
-                core.store, request.node_id, request.version, request.spec, reachable, who, index
+                core.store,
+                request.node_id,
+                request.version,
+                request.spec,
+                reachable,
+                caller.who,
+                index,
             )
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         found = core.store.node(request.node_id)
         if found is None:
             return api.UpdateNodeResponse()
@@ -50,23 +60,30 @@ class NodeMethods(requests.ControlRequests):
         )
 
     @requests.on_leader
-    async def RemoveNode(self, request: api.RemoveNodeRequest, who: str) -> api.RemoveNodeResponse:
+    async def RemoveNode(
+        self, request: api.RemoveNodeRequest, caller: api.Caller
+    ) -> api.RemoveNodeResponse:
         if self.is_done(request.request_id):
             return api.RemoveNodeResponse(node_id=request.reference)
         store = self.store
         node_id = resolve.node(store, request.reference).id
         force, abandon = request.force, request.abandon_volumes
         await self.commit(
+            caller,
             request.request_id,
-            lambda: node.remove(self.store, node_id, force, who, abandon_volumes=abandon),
+            lambda: node.remove(self.store, node_id, force, caller.who, abandon_volumes=abandon),
         )
         return api.RemoveNodeResponse(node_id=node_id)
 
-    async def _get_node(self, request: api.GetNodeRequest, who: str) -> api.GetNodeResponse:
+    async def _get_node(
+        self, request: api.GetNodeRequest, caller: api.Caller
+    ) -> api.GetNodeResponse:
         found = resolve.node(self.store, request.reference)
         return api.GetNodeResponse(node=node_view(found, self.manager))
 
-    async def _list_nodes(self, request: api.ListNodesRequest, who: str) -> api.ListNodesResponse:
+    async def _list_nodes(
+        self, request: api.ListNodesRequest, caller: api.Caller
+    ) -> api.ListNodesResponse:
         core = self.manager.core
         await self.manager.read(5.0)
         answer = api.ListNodesResponse()

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
@@ -16,21 +16,23 @@ from swarm.manager.rehearsals import Rehearsals
 class PlanMethods(ControlRequests):
     rehearsals: Rehearsals
 
-    async def Plan(self, request: api.PlanRequest, context: Context) -> api.PlanResponse:
+    async def Plan(self, request: api.PlanRequest, context: CallContext) -> api.PlanResponse:
         await self.read(context)
         ids = self.rehearsals.ids
         return await self.rehearsals.run_on_copy(
             lambda store, is_awaited: plan(store, request.changes, ids, time.time_ns(), is_awaited)
         )
 
-    async def Explain(self, request: api.ExplainRequest, context: Context) -> api.ExplainResponse:
+    async def Explain(
+        self, request: api.ExplainRequest, context: CallContext
+    ) -> api.ExplainResponse:
         await self.read(context)
         return await self.rehearsals.run_on_copy(
             lambda store, _: explain(store, request, time.time_ns())
         )
 
     async def Drill(
-        self, request: api.DrillRequest, context: Context
+        self, request: api.DrillRequest, context: CallContext
     ) -> AsyncIterator[api.DrillResponse]:
         await self.read(context)
         async for response in self.rehearsals.run_drill(request):

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.attention.monitor import ProblemMonitor
 from swarm.manager.attention.sender import check_url, send_message
@@ -24,7 +24,7 @@ class ProblemMethods(ControlRequests):
     problems: ProblemMonitor
 
     async def WatchProblems(
-        self, request: api.WatchProblemsRequest, context: Context
+        self, request: api.WatchProblemsRequest, context: CallContext
     ) -> AsyncIterator[api.WatchProblemsResponse]:
         await self.read(context)
         previous = None
@@ -38,36 +38,38 @@ class ProblemMethods(ControlRequests):
 
     @on_leader
     async def CreateChannel(
-        self, request: api.CreateChannelRequest, who: str
+        self, request: api.CreateChannelRequest, caller: api.Caller
     ) -> api.CreateChannelResponse:
         if error := await check_url(request.url):
             raise InvalidRequest(error)
         key = await self.create_object(
-            request.request_id, lambda ids: channels.create(self.store, request, ids, who)
+            caller,
+            request.request_id,
+            lambda ids: channels.create(self.store, request, ids, caller.who),
         )
         return api.CreateChannelResponse(channel=self.written_object(api.Channel, key))
 
     async def GetChannel(
-        self, request: api.GetChannelRequest, context: Context
+        self, request: api.GetChannelRequest, context: CallContext
     ) -> api.GetChannelResponse:
         found = await self.read_object(api.Channel, request.reference, context)
         return api.GetChannelResponse(channel=found)
 
     async def ListChannels(
-        self, request: api.ListChannelsRequest, context: Context
+        self, request: api.ListChannelsRequest, context: CallContext
     ) -> api.ListChannelsResponse:
         await self.read(context)
         return api.ListChannelsResponse(channels=map(redacted, self.store.rows(api.Channel)))
 
     @on_leader
     async def RemoveChannel(
-        self, request: api.RemoveChannelRequest, who: str
+        self, request: api.RemoveChannelRequest, caller: api.Caller
     ) -> api.RemoveChannelResponse:
-        key = await self.remove_object(api.Channel, request, who)
+        key = await self.remove_object(api.Channel, request, caller)
         return api.RemoveChannelResponse(channel_id=key)
 
     async def TestChannel(
-        self, request: api.TestChannelRequest, context: Context
+        self, request: api.TestChannelRequest, context: CallContext
     ) -> api.TestChannelResponse:
         await self.read(context)
         channel = resolve.find_object(self.store, api.Channel, request.reference)

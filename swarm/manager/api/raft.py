@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.api.v1.raft_pb2_grpc import RaftServicer
 from swarm.host.disk import NoSpaceError
-from swarm.manager.api.authorization import caller_of
+from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core.membership import admission
 from swarm.manager.core.store import Restoration, Store
@@ -111,7 +111,7 @@ class _Sender:
         metadata = dict(context.invocation_metadata() or ())
         return _Sender(
             raft_id=int(metadata.get(RAFT_ID_METADATA, "0")),
-            node_id=caller_of(context).node_id,
+            node_id=peer_of(context).node_id,
             incarnation=int(metadata.get(INCARNATION_METADATA, "0")),
             address=str(metadata.get(ADDRESS_METADATA, "")),
         )

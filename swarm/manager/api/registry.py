@@ -4,7 +4,7 @@ import time
 from datetime import UTC, datetime
 
 from swarm import api
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.validate import InvalidRequest, registry
 from swarm.security.certificates import KeyPair, issue_registry_certificate
@@ -13,7 +13,7 @@ from swarm.security.errors import SecurityError
 
 class RegistryMethods(ControlRequests):
     async def GetRegistry(
-        self, request: api.GetRegistryRequest, context: Context
+        self, request: api.GetRegistryRequest, context: CallContext
     ) -> api.GetRegistryResponse:
         await self.read(context)
         cluster = self.require_cluster()
@@ -25,15 +25,17 @@ class RegistryMethods(ControlRequests):
 
     @on_leader
     async def UpdateRegistry(
-        self, request: api.UpdateRegistryRequest, who: str
+        self, request: api.UpdateRegistryRequest, caller: api.Caller
     ) -> api.UpdateRegistryResponse:
         await self.commit(
-            request.request_id, lambda: registry.update(self.store, request, time.time_ns(), who)
+            caller,
+            request.request_id,
+            lambda: registry.update(self.store, request, time.time_ns(), caller.who),
         )
         return api.UpdateRegistryResponse()
 
     async def CreateRegistryCertificate(
-        self, request: api.CreateRegistryCertificateRequest, context: Context
+        self, request: api.CreateRegistryCertificateRequest, context: CallContext
     ) -> api.CreateRegistryCertificateResponse:
         cluster = self.require_cluster()
         hosts = [one.rpartition(":")[0].strip("[]") for one in registry.addresses(self.store)]

@@ -7,8 +7,8 @@ from functools import partial, wraps
 from typing import Protocol, TypeVar, cast
 
 from swarm import api
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import Forwarding, Request, Response
-from swarm.manager.api.interceptor import Context
 from swarm.manager.core import requests
 from swarm.manager.core.store import Ids, Store, redacted
 from swarm.manager.core.store.kinds import Row, StoreObject
@@ -49,15 +49,17 @@ class ControlRequests:
             )
         return cluster
 
-    async def read(self, context: Context) -> None:
+    async def read(self, context: CallContext) -> None:
         """Wait until the local store has everything that was committed before this call."""
-        remaining = cast("float | None", context.time_remaining())
+        remaining = context.time_remaining()
         timeout_s = READ_TIMEOUT_S if remaining is None else max(0.0, remaining - _ANSWER_S)
         await self.manager.read(min(timeout_s, READ_TIMEOUT_S))
 
-    async def commit(self, request_id: str, build: Callable[[], api.Transaction]) -> api.Result:
-        """Commit the transaction that `build` returns, retrying if necessary."""
-        attempts = requests.commit(request_id, lambda: self.store, build)
+    async def commit(
+        self, caller: api.Caller, request_id: str, build: Callable[[], api.Transaction]
+    ) -> api.Result:
+        """Commit the transaction that `build` returns, if the caller may make its changes."""
+        attempts = requests.commit(request_id, lambda: self.store, build, caller)
         try:
             transaction = next(attempts)
             while True:
@@ -69,16 +71,18 @@ class ControlRequests:
         """Return True if an earlier attempt of this request has already succeeded."""
         return requests.earlier_success(self.manager.store, request_id) is not None
 
-    async def create_object(self, request_id: str, build: Callable[[Ids], api.Transaction]) -> str:
+    async def create_object(
+        self, caller: api.Caller, request_id: str, build: Callable[[Ids], api.Transaction]
+    ) -> str:
         """Create an object and return its id. Retrying the request returns the same id."""
-        await self.commit(request_id, lambda: build(requests.RequestIds(request_id)))
+        await self.commit(caller, request_id, lambda: build(requests.RequestIds(request_id)))
         return requests.RequestIds(request_id).new()
 
     async def remove_object(
         self,
         row_type: type[StoreObject],
         request: _Removal,
-        who: str,
+        caller: api.Caller,
         check: Callable[[str], StoreObject] | None = None,
     ) -> str:
         """Remove an object and return its id.
@@ -91,15 +95,15 @@ class ControlRequests:
         key = resolve.find_object(self.store, row_type, request.reference).id
 
         def build() -> api.Transaction:
-            transaction = objects.remove(self.store, row_type, key, who)
+            transaction = objects.remove(self.store, row_type, key, caller.who)
             if check is not None:
                 transaction.changes[0].expected_version = check(key).meta.version
             return transaction
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         return key
 
-    async def read_object(self, row_type: type[Row], reference: str, context: Context) -> Row:
+    async def read_object(self, row_type: type[Row], reference: str, context: CallContext) -> Row:
         """Look up an object with a linearizable read, and return it with secrets redacted."""
         await self.read(context)
         return redacted(resolve.find_object(self.store, row_type, reference))
@@ -110,15 +114,15 @@ class ControlRequests:
 
 
 def on_leader(
-    handler: Callable[[_Methods, Request, str], Awaitable[Response]],
-) -> Callable[[_Methods, Request, Context], Awaitable[Response]]:
+    handler: Callable[[_Methods, Request, api.Caller], Awaitable[Response]],
+) -> Callable[[_Methods, Request, CallContext], Awaitable[Response]]:
     """Make an RPC method run on the leader. Followers forward it to the RPC of the same name.
 
-    The decorated method gets the calling user's name in place of the gRPC context.
+    The decorated method gets the caller in place of the call's context.
     """
 
     @wraps(handler)
-    async def method(self: _Methods, request: Request, context: Context) -> Response:
+    async def method(self: _Methods, request: Request, context: CallContext) -> Response:
         here = partial(handler, self)
         return await self.forwarding.on_leader(context, request, here, handler.__name__)
 

@@ -5,7 +5,7 @@ import time
 
 from swarm import api
 from swarm.host.background import cooperative_iter
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
 from swarm.manager.core.scheduler.demand import demand_of
@@ -26,20 +26,20 @@ _SERVICES_PER_TURN = 50
 class ServiceMethods(ControlRequests):
     @on_leader
     async def CreateService(
-        self, request: api.CreateServiceRequest, who: str
+        self, request: api.CreateServiceRequest, caller: api.Caller
     ) -> api.CreateServiceResponse:
         def build(ids: Ids) -> api.Transaction:
-            transaction = service.create(self.store, request.spec, ids, who)
+            transaction = service.create(self.store, request.spec, ids, caller.who)
             service.attach_login(transaction, _login_to_store(request))
             return transaction
 
-        created = self._current_view(await self.create_object(request.request_id, build))
+        created = self._current_view(await self.create_object(caller, request.request_id, build))
         warnings = service.find_warnings(self.store, created.spec)
         warnings += warn_of_ignored_count(request.spec, REPLICAS, created.desired_tasks)
         return api.CreateServiceResponse(service=created, warnings=warnings)
 
     async def GetService(
-        self, request: api.GetServiceRequest, context: Context
+        self, request: api.GetServiceRequest, context: CallContext
     ) -> api.GetServiceResponse:
         await self.read(context)
         store = self.store
@@ -59,7 +59,7 @@ class ServiceMethods(ControlRequests):
         return answer
 
     async def ServiceHistory(
-        self, request: api.ServiceHistoryRequest, context: Context
+        self, request: api.ServiceHistoryRequest, context: CallContext
     ) -> api.ServiceHistoryResponse:
         await self.read(context)
         store = self.store
@@ -69,7 +69,7 @@ class ServiceMethods(ControlRequests):
         return api.ServiceHistoryResponse(service=redacted(found), revisions=kept)
 
     async def ListServices(
-        self, request: api.ListServicesRequest, context: Context
+        self, request: api.ListServicesRequest, context: CallContext
     ) -> api.ListServicesResponse:
         await self.read(context)
         store = self.store
@@ -82,21 +82,21 @@ class ServiceMethods(ControlRequests):
 
     @on_leader
     async def UpdateService(
-        self, request: api.UpdateServiceRequest, who: str
+        self, request: api.UpdateServiceRequest, caller: api.Caller
     ) -> api.UpdateServiceResponse:
         def build() -> api.Transaction:
             store, key, version = self.store, request.service_id, request.version
             index, now_ns = index_of(request), time.time_ns()
             if request.rollback:
                 to = request.rollback_to
-                return service.rollback(store, key, version, now_ns, who, to, index)
-            transaction = service.update(store, key, version, request.spec, who, index)
+                return service.rollback(store, key, version, now_ns, caller.who, to, index)
+            transaction = service.update(store, key, version, request.spec, caller.who, index)
             service.attach_login(transaction, _login_to_store(request))
             return transaction
 
         before = self.store.service(request.service_id) or api.Service()
         old_spec = self.store.spec(before.id, before.revision) or api.ServiceSpec()
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         updated = self._current_view(request.service_id)
         warnings = service.find_warnings(self.store, updated.spec)
         warnings += warn_of_ignored_count(
@@ -105,24 +105,26 @@ class ServiceMethods(ControlRequests):
         return api.UpdateServiceResponse(service=updated, warnings=warnings)
 
     @on_leader
-    async def RunService(self, request: api.RunServiceRequest, who: str) -> api.RunServiceResponse:
+    async def RunService(
+        self, request: api.RunServiceRequest, caller: api.Caller
+    ) -> api.RunServiceResponse:
         key = resolve.service(self.store, request.reference).id
 
         def build() -> api.Transaction:
-            return service.run(self.store, key, time.time_ns(), who, replace=request.replace)
+            return service.run(self.store, key, time.time_ns(), caller.who, replace=request.replace)
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         return api.RunServiceResponse(service=self._current_view(key))
 
     @on_leader
     async def RemoveService(
-        self, request: api.RemoveServiceRequest, who: str
+        self, request: api.RemoveServiceRequest, caller: api.Caller
     ) -> api.RemoveServiceResponse:
         def check_index(key: str) -> api.Service:
             return service.check_version(self.store, key, 0, request.check_index)
 
         check = check_index if request.HasField("check_index") else None
-        key = await self.remove_object(api.Service, request, who, check)
+        key = await self.remove_object(api.Service, request, caller, check)
         return api.RemoveServiceResponse(service_id=key)
 
     def _current_view(self, service_id: str) -> api.ServiceView:

@@ -3,7 +3,7 @@
 import time
 
 from swarm import api
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.validate import canaries, releases, stack, stack_rollback
@@ -20,7 +20,7 @@ from swarm.model.modes import replicas_in
 
 class StackMethods(ControlRequests):
     async def DeployStack(
-        self, request: api.DeployStackRequest, context: Context
+        self, request: api.DeployStackRequest, context: CallContext
     ) -> api.DeployStackResponse:
         _restrict_logins(request)
         if request.plan:
@@ -31,7 +31,7 @@ class StackMethods(ControlRequests):
         return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
 
     async def StackHistory(
-        self, request: api.StackHistoryRequest, context: Context
+        self, request: api.StackHistoryRequest, context: CallContext
     ) -> api.StackHistoryResponse:
         stack.check_name(request.name)
         await self.read(context)
@@ -39,17 +39,17 @@ class StackMethods(ControlRequests):
 
     @on_leader
     async def RollbackStack(
-        self, request: api.RollbackStackRequest, who: str
+        self, request: api.RollbackStackRequest, caller: api.Caller
     ) -> api.RollbackStackResponse:
         answers: list[api.RollbackStackResponse] = []
 
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
-            transaction, answer = stack_rollback.rollback(self.store, request, ids, who)
+            transaction, answer = stack_rollback.rollback(self.store, request, ids, caller.who)
             answers.append(answer)
             return transaction
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         if answers:
             return answers[-1]
         # The client has retried a rollback that had already succeeded.
@@ -63,17 +63,17 @@ class StackMethods(ControlRequests):
 
     @on_leader
     async def EndCanaries(
-        self, request: api.EndCanariesRequest, who: str
+        self, request: api.EndCanariesRequest, caller: api.Caller
     ) -> api.EndCanariesResponse:
         answers: list[api.EndCanariesResponse] = []
 
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
-            transaction, answer = canaries.end(self.store, request, ids, time.time_ns(), who)
+            transaction, answer = canaries.end(self.store, request, ids, time.time_ns(), caller.who)
             answers.append(answer)
             return transaction
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         if answers:
             return answers[-1]
         # The client has retried a request that had already succeeded.
@@ -82,31 +82,31 @@ class StackMethods(ControlRequests):
 
     @on_leader
     async def RemoveStack(
-        self, request: api.RemoveStackRequest, who: str
+        self, request: api.RemoveStackRequest, caller: api.Caller
     ) -> api.RemoveStackResponse:
         changes: list[api.StackChange] = []
 
         def build() -> api.Transaction:
-            transaction, done = stack.remove(self.store, request.name, who)
+            transaction, done = stack.remove(self.store, request.name, caller.who)
             changes[:] = done
             return transaction
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         return api.RemoveStackResponse(changes=changes)
 
     async def _deploy_stack(
-        self, request: api.DeployStackRequest, who: str
+        self, request: api.DeployStackRequest, caller: api.Caller
     ) -> api.DeployStackResponse:
         changes: list[api.StackChange] = []
 
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
-            transaction, done = stack.deploy(self.store, request, ids, who)
+            transaction, done = stack.deploy(self.store, request, ids, caller.who)
             changes[:] = done
             return transaction
 
         async with self.subnet_lock:
-            await self.commit(request.request_id, build)
+            await self.commit(caller, request.request_id, build)
         specs = [*map(self._stored_spec, request.services)]
         warnings = find_warnings_of_all(self.store, specs)
         for given, stored in zip(request.services, specs, strict=True):

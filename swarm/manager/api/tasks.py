@@ -10,7 +10,7 @@ from typing import TypeVar
 from swarm import api
 from swarm.host.background import cooperative_iter
 from swarm.manager.agents import Usages
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.api.views import task_view
 from swarm.manager.core.store import View
@@ -66,13 +66,15 @@ class TaskMethods(ControlRequests):
     logs: LogBroker
     usages: Usages
 
-    async def GetTask(self, request: api.GetTaskRequest, context: Context) -> api.GetTaskResponse:
+    async def GetTask(
+        self, request: api.GetTaskRequest, context: CallContext
+    ) -> api.GetTaskResponse:
         await self.read(context)
         found = resolve.task(self.store, request.reference)
         return api.GetTaskResponse(task=task_view(found, self.store))
 
     async def ListTasks(
-        self, request: api.ListTasksRequest, context: Context
+        self, request: api.ListTasksRequest, context: CallContext
     ) -> api.ListTasksResponse:
         await self.read(context)
         store = self.store
@@ -84,7 +86,7 @@ class TaskMethods(ControlRequests):
         return answer
 
     async def ServiceLogs(
-        self, request: api.ServiceLogsRequest, context: Context
+        self, request: api.ServiceLogsRequest, context: CallContext
     ) -> AsyncIterator[api.ServiceLogsResponse]:
         """Stream the tasks' log lines. Unavailable logs produce a warning, not an error."""
         await self.read(context)
@@ -112,7 +114,7 @@ class TaskMethods(ControlRequests):
                     yield _log_response(batch)
 
     async def Stats(
-        self, request: api.StatsRequest, context: Context
+        self, request: api.StatsRequest, context: CallContext
     ) -> AsyncIterator[api.StatsResponse]:
         await self.read(context)
         references = request.references

@@ -10,7 +10,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.manager.agents import NodeVolumes
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.store import View, is_down, redacted
@@ -36,7 +36,7 @@ class TransferMethods(ControlRequests):
 
     @on_leader
     async def CreateBackupTarget(
-        self, request: api.CreateBackupTargetRequest, who: str
+        self, request: api.CreateBackupTargetRequest, caller: api.Caller
     ) -> api.CreateBackupTargetResponse:
         key = RequestIds(request.request_id).new()
         if not self.is_done(request.request_id):
@@ -45,12 +45,14 @@ class TransferMethods(ControlRequests):
             await self._read_repository(target, PROBE_REPOSITORY, create=True)
             seed = await asyncio.to_thread(backup_targets.derive_key_seed, target)
             target.secrets.key_seed = seed
-            await self.commit(request.request_id, lambda: objects.create(target, who))
+            await self.commit(
+                caller, request.request_id, lambda: objects.create(target, caller.who)
+            )
         created = self.written_object(api.BackupTarget, key)
         return api.CreateBackupTargetResponse(backup_target=created)
 
     async def ListBackupTargets(
-        self, request: api.ListBackupTargetsRequest, context: Context
+        self, request: api.ListBackupTargetsRequest, context: CallContext
     ) -> api.ListBackupTargetsResponse:
         await self.read(context)
         rows = map(redacted, self.store.rows(api.BackupTarget))
@@ -58,13 +60,13 @@ class TransferMethods(ControlRequests):
 
     @on_leader
     async def RemoveBackupTarget(
-        self, request: api.RemoveBackupTargetRequest, who: str
+        self, request: api.RemoveBackupTargetRequest, caller: api.Caller
     ) -> api.RemoveBackupTargetResponse:
-        key = await self.remove_object(api.BackupTarget, request, who)
+        key = await self.remove_object(api.BackupTarget, request, caller)
         return api.RemoveBackupTargetResponse(backup_target_id=key)
 
     async def ListBackups(
-        self, request: api.ListBackupsRequest, context: Context
+        self, request: api.ListBackupsRequest, context: CallContext
     ) -> api.ListBackupsResponse:
         await self.read(context)
         subject = transfers.Subject(self.store, request.volume, request.node)
@@ -77,7 +79,7 @@ class TransferMethods(ControlRequests):
 
     @on_leader
     async def CreateTransfer(
-        self, request: api.CreateTransferRequest, who: str
+        self, request: api.CreateTransferRequest, caller: api.Caller
     ) -> api.CreateTransferResponse:
         key = RequestIds(request.request_id).new()
         if not self.is_done(request.request_id):
@@ -87,13 +89,15 @@ class TransferMethods(ControlRequests):
                 planned = build(self.store, request, key)
                 return api.CreateTransferResponse(transfer=_view_of(self.store, planned))
             await self.commit(
-                request.request_id, lambda: objects.create(build(self.store, request, key), who)
+                caller,
+                request.request_id,
+                lambda: objects.create(build(self.store, request, key), caller.who),
             )
         created = self.written_object(api.Transfer, key)
         return api.CreateTransferResponse(transfer=_view_of(self.store, created))
 
     async def ListTransfers(
-        self, request: api.ListTransfersRequest, context: Context
+        self, request: api.ListTransfersRequest, context: CallContext
     ) -> api.ListTransfersResponse:
         await self.read(context)
         store = self.store
@@ -106,9 +110,11 @@ class TransferMethods(ControlRequests):
 
     @on_leader
     async def CancelTransfer(
-        self, request: api.CancelTransferRequest, who: str
+        self, request: api.CancelTransferRequest, caller: api.Caller
     ) -> api.CancelTransferResponse:
-        await self.commit(request.request_id, lambda: transfers.cancel(self.store, request.id, who))
+        await self.commit(
+            caller, request.request_id, lambda: transfers.cancel(self.store, request.id, caller.who)
+        )
         return api.CancelTransferResponse()
 
     async def _prepare_builder(self, request: api.CreateTransferRequest) -> _Builder:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.agents import NodeVolumes
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
 from swarm.manager.core.store import is_down
 from swarm.manager.core.store.objects import hostname_of
@@ -18,23 +18,25 @@ class VolumeMethods(ControlRequests):
 
     @on_leader
     async def CreateVolume(
-        self, request: api.CreateVolumeRequest, who: str
+        self, request: api.CreateVolumeRequest, caller: api.Caller
     ) -> api.CreateVolumeResponse:
         key = await self.create_object(
-            request.request_id, lambda ids: volumes.create(self.store, request.volume, ids, who)
+            caller,
+            request.request_id,
+            lambda ids: volumes.create(self.store, request.volume, ids, caller.who),
         )
         row = self.written_object(api.Volume, key)
         return api.CreateVolumeResponse(volume=volumes.describe_definition(row))
 
     @on_leader
     async def RemoveVolumeDefinition(
-        self, request: api.RemoveVolumeDefinitionRequest, who: str
+        self, request: api.RemoveVolumeDefinitionRequest, caller: api.Caller
     ) -> api.RemoveVolumeDefinitionResponse:
-        await self.remove_object(api.Volume, request, who)
+        await self.remove_object(api.Volume, request, caller)
         return api.RemoveVolumeDefinitionResponse()
 
     async def ListVolumes(
-        self, request: api.ListVolumesRequest, context: Context
+        self, request: api.ListVolumesRequest, context: CallContext
     ) -> api.ListVolumesResponse:
         found = await self.node_volumes.list()
         # Read the services after the nodes have responded, so that the volumes of a service created
@@ -58,7 +60,7 @@ class VolumeMethods(ControlRequests):
 
     @on_leader
     async def RemoveVolumes(
-        self, request: api.RemoveVolumesRequest, who: str
+        self, request: api.RemoveVolumesRequest, caller: api.Caller
     ) -> api.RemoveVolumesResponse:
         await self.manager.read(READ_TIMEOUT_S)
         store = self.store
@@ -92,20 +94,20 @@ class VolumeMethods(ControlRequests):
         removals += await self.node_volumes.remove(going)
         names = {place.name for place in request.volumes}
         removed = [one for one in removals if not one.refusal and one.name in names]
-        await self.commit("", lambda: volumes.forget(self.store, removed, who))
+        await self.commit(caller, "", lambda: volumes.forget(self.store, removed, caller.who))
         return api.RemoveVolumesResponse(removals=removals)
 
     @on_leader
     async def ChooseVolumes(
-        self, request: api.ChooseVolumesRequest, who: str
+        self, request: api.ChooseVolumesRequest, caller: api.Caller
     ) -> api.ChooseVolumesResponse:
         answer = api.ChooseVolumesResponse()
 
         def build() -> api.Transaction:
-            transaction = volume_choices.choose(self.store, request, who)
+            transaction = volume_choices.choose(self.store, request, caller.who)
             answer.ClearField("volumes")
             answer.volumes.extend(volume_choices.describe_choices(self.store, transaction))
             return transaction
 
-        await self.commit(request.request_id, build)
+        await self.commit(caller, request.request_id, build)
         return answer

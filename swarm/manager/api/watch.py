@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 
 from swarm import api
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.store import Store, StoreChange, StoreObject, redacted
 from swarm.manager.core.store.kinds import KINDS
@@ -17,7 +17,7 @@ _SERVICE_TABLES = (api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK
 
 class WatchMethods(ControlRequests):
     async def Watch(
-        self, request: api.WatchRequest, context: Context
+        self, request: api.WatchRequest, context: CallContext
     ) -> AsyncIterator[api.WatchResponse]:
         await self.read(context)
         with self.manager.watches.open() as watch:

@@ -10,7 +10,8 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.store import Store
+from swarm.manager.core import audit, rights
+from swarm.manager.core.store import Store, precondition
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.ids import id_from_number
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
@@ -43,7 +44,10 @@ def _id_for(text: str) -> str:
 
 
 def commit(
-    request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+    request_id: str,
+    store: Callable[[], Store],
+    build: Callable[[], api.Transaction],
+    caller: api.Caller,
 ) -> Generator[api.Transaction, api.Result, api.Result]:
     """Build and commit a transaction, rebuilding it after a version conflict.
 
@@ -51,13 +55,15 @@ def commit(
     successful one. It raises InvalidRequest on rejection. `store` is a function, because a snapshot
     can replace the store. An empty request id disables deduplication.
 
+    The transaction is checked against the caller's rights, and carries its own audit record.
+
     Rejections that depend on the store's contents are committed too. Otherwise a delayed duplicate
     could succeed after the client was told that the request failed.
     """
     result = api.Result()
     for attempt_id in _attempt_ids(request_id):
         known = store().request_result(attempt_id) if attempt_id else None
-        result = known or (yield _build_attempt(attempt_id, store, build))
+        result = known or (yield _build_attempt(attempt_id, store, build, caller))
         if result.code == api.RESULT_OK:
             return result
         if result.rejected:
@@ -78,15 +84,25 @@ def _attempt_ids(request_id: str) -> list[str]:
 
 
 def _build_attempt(
-    attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+    attempt_id: str,
+    store: Callable[[], Store],
+    build: Callable[[], api.Transaction],
+    caller: api.Caller,
 ) -> api.Transaction:
     """Build a request's transaction.
 
     If the request is rejected, build one that records the error. Raise InvalidRequest instead if
-    the request is malformed or has no id.
+    the request is malformed or has no id, or if the caller's token is no longer valid.
     """
+    user = rights.user_of(store(), caller)
     try:
         transaction = build()
+        rights.check_transaction(store(), user, transaction)
+        if user.id:
+            # The rights may be taken away before the transaction is applied.
+            transaction.preconditions.append(precondition(user))
+        if not transaction.HasField("audit"):
+            transaction.audit.CopyFrom(audit.describe_transaction(store(), caller, transaction))
         preserve_results(store(), transaction)
         no_room = check_capacity(store(), transaction)
         if no_room:

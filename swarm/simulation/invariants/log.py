@@ -14,7 +14,7 @@ from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.tracker import TrackerConfig
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import Store
+from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.kinds import TABLES
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.simulation.invariants.conditions import is_clock_report
@@ -117,7 +117,7 @@ class CommittedLog:
         self._entries.append(entry)
         self._terms.append(term)
         self.refused_nodes = []
-        if entry.data and not (applied.changes and all(map(is_clock_report, applied.changes))):
+        if entry.data and not (applied.changes and all(map(_is_background, applied.changes))):
             self.last_working_index = index
         if entry.type == api.ENTRY_CONF_CHANGE:
             self._revision = max([self._revision, *(c.store_version for c in applied.changes)])
@@ -187,3 +187,8 @@ def check_entries(name: str, effects: Sequence[fx.Effect]) -> None:
                         "an entry is small enough for every manager",
                         f"{name} appends entry {entry.index} of {entry.ByteSize()} bytes",
                     )
+
+
+def _is_background(change: StoreChange) -> bool:
+    """Return True for a change that may come late, and that the reconciler hasn't made."""
+    return change.table == api.TABLE_CHANNEL or is_clock_report(change)

@@ -60,7 +60,11 @@ def deleted_then_refused(real: Real, self: Store, deletion: api.Deletion, *args:
 
 @mutant(requests._build_attempt)
 def refusal_not_logged(
-    real: Real, attempt_id: str, _store: Callable[[], Store], build: Callable[[], api.Transaction]
+    real: Real,
+    attempt_id: str,
+    _store: Callable[[], Store],
+    build: Callable[[], api.Transaction],
+    _caller: api.Caller,
 ) -> api.Transaction:
     """Plant a bug in which the leader rejects a request without recording it in the Raft log."""
     built = build()
@@ -79,13 +83,17 @@ def refusal_not_remembered(
 
 @mutant(requests.commit)
 def refusal_tried_again(
-    real: Real, request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+    real: Real,
+    request_id: str,
+    store: Callable[[], Store],
+    build: Callable[[], api.Transaction],
+    caller: api.Caller,
 ) -> Generator[api.Transaction, api.Result, api.Result]:
     """Plant a bug that retries a rejected request as if it had only hit a version conflict."""
     result = api.Result()
     for attempt_id in requests._attempt_ids(request_id):
         known = store().request_result(attempt_id) if attempt_id else None
-        result = known or (yield requests._build_attempt(attempt_id, store, build))
+        result = known or (yield requests._build_attempt(attempt_id, store, build, caller))
         if result.code == api.RESULT_OK:
             return result
         if result.rejected and known is None:
@@ -95,10 +103,14 @@ def refusal_tried_again(
 
 @mutant(requests._build_attempt)
 def missing_not_logged(
-    real: Real, attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+    real: Real,
+    attempt_id: str,
+    store: Callable[[], Store],
+    build: Callable[[], api.Transaction],
+    caller: api.Caller,
 ) -> api.Transaction:
     """Plant a bug that returns "not found" without recording the rejection in the Raft log."""
-    built = real(attempt_id, store, build)
+    built = real(attempt_id, store, build, caller)
     if built.rejection.code == api.RESULT_NOT_FOUND:
         raise rejection_error(built.rejection)
     return built

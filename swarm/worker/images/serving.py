@@ -33,7 +33,7 @@ from swarm.model.reference import full_name, is_demo, parse, short_name
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import authorize, caller_from_auth_context
+from swarm.security.roles import authorize, peer_from_auth_context
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import limit_strangers, node_server_credentials
 from swarm.worker.contents import ContainerNode
@@ -164,14 +164,14 @@ class _Guard:
     def read_ticket(self, context: Context) -> api.Ticket:
         """Return the caller's ticket, or raise AccessDenied if it isn't valid."""
         shown = dict(context.invocation_metadata() or ()).get(TICKET)
-        node_id = caller_from_auth_context(context.auth_context()).node_id
+        node_id = peer_from_auth_context(context.auth_context()).node_id
         return self._tickets.check(shown if isinstance(shown, bytes) else b"", node_id)
 
     @asynccontextmanager
     async def __call__(self, context: Context, service: str, name: str) -> AsyncGenerator[None]:
         """Authorize the caller, and convert errors in the block to gRPC status codes."""
         try:
-            caller = caller_from_auth_context(context.auth_context())
+            caller = peer_from_auth_context(context.auth_context())
             method = f"/swarm.api.v1.{service}/{name}"
             authorize(caller, method, _ALLOWED, cluster_id=self._cluster_id)
             if service == "ImagePeer":

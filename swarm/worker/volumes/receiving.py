@@ -21,7 +21,7 @@ from swarm.host.uninterrupted import uninterrupted
 from swarm.images.room import is_disk_full_error
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
-from swarm.security.roles import Caller
+from swarm.security.roles import Peer
 from swarm.worker.measuring import Context
 from swarm.worker.runtime.oci.root import sync_file_system
 from swarm.worker.volumes import rsync
@@ -71,7 +71,7 @@ class Receiver:
             del self._permit_by_step_id[step.id]
             await uninterrupted(cancel_and_wait(*permit.programs))
 
-    async def serve_pipe(self, caller: Caller, context: Context) -> None:
+    async def serve_pipe(self, caller: Peer, context: Context) -> None:
         if self._pipes_by_node_id[caller.node_id] >= PIPES_PER_NODE_MAX:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "Too many pipes are open.")
         self._pipes_by_node_id[caller.node_id] += 1
@@ -80,7 +80,7 @@ class Receiver:
         finally:
             self._pipes_by_node_id -= Counter([caller.node_id])
 
-    async def _accept_pipe(self, caller: Caller, context: Context) -> None:
+    async def _accept_pipe(self, caller: Peer, context: Context) -> None:
         first = api.PipeRequest()
         with suppress(TimeoutError):
             async with asyncio.timeout(_CALLER_TIMEOUT_S):

@@ -10,7 +10,7 @@ from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer
 from swarm.host.disk import FatalDiskError
 from swarm.host.uninterrupted import uninterrupted
-from swarm.security.roles import caller_from_auth_context
+from swarm.security.roles import peer_from_auth_context
 from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
@@ -72,7 +72,7 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
         self, request_iterator: AsyncIterator[api.PipeRequest], context: Context
     ) -> None:
         async with self._guard(context, "VolumePeer", "Pipe"):
-            caller = caller_from_auth_context(context.auth_context())
+            caller = peer_from_auth_context(context.auth_context())
             await self._steps.receiver.serve_pipe(caller, context)
 
 

@@ -21,7 +21,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
@@ -42,7 +42,7 @@ class Node:
     def __init__(self, host: Any, root: KeyPair, *, archive: str = "", lies: bool = False) -> None:
         request = create_request()
         self.host = host
-        self.id = node_id_of(request.csr_pem)
+        self.id = key_id_of_request(request.csr_pem)
         certificate = issue_node_certificate(
             root, request.csr_pem, node_id=self.id, cluster_id=CLUSTER, role=Role.WORKER,
             now=datetime.now(UTC),
@@ -127,7 +127,7 @@ def test_source_sends_about_one_copy_despite_bad_peers(six: dict[str, Any], tmp_
 def a_manager(root: KeyPair) -> NodeBundle:
     request = create_request()
     certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=node_id_of(request.csr_pem), cluster_id=CLUSTER,
+        root, request.csr_pem, node_id=key_id_of_request(request.csr_pem), cluster_id=CLUSTER,
         role=Role.MANAGER, now=datetime.now(UTC),
     )  # fmt: skip
     return NodeBundle(request.key_pem, certificate, root.certificate_pem)

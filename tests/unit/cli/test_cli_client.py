@@ -26,9 +26,9 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
-    issue_admin_certificate,
     issue_node_certificate,
-    node_id_of,
+    issue_user_certificate,
+    key_id_of_request,
 )
 from tests.support.waiting import WAIT_S
 
@@ -109,7 +109,7 @@ def node_listener(request, cluster, sockets: Path, manager_class) -> Iterator[tu
     certificate = issue_node_certificate(
         root,
         keys.csr_pem,
-        node_id=node_id_of(keys.csr_pem),
+        node_id=key_id_of_request(keys.csr_pem),
         cluster_id="cluster1",
         role=Role.MANAGER,
         now=now,
@@ -133,7 +133,7 @@ def admin_folder(
 ) -> Path:
     """Write an admin certificate signed by `root`, along with the server's root certificate."""
     request = create_request()
-    certificate = issue_admin_certificate(
+    certificate = issue_user_certificate(
         root,
         request.csr_pem,
         name="ann",

@@ -20,7 +20,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
 
@@ -111,7 +111,7 @@ async def test_worker_remembers_the_address_it_joined(
 
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now), create_request()
-    node_id = node_id_of(keys.csr_pem)
+    node_id = key_id_of_request(keys.csr_pem)
     certificate = issue_node_certificate(
         root, keys.csr_pem, node_id=node_id, cluster_id="c1", role=Role.WORKER, now=now
     )

@@ -23,7 +23,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
     validity_of,
 )
 from swarm.security.node_keys import NodeBundle
@@ -104,7 +104,7 @@ async def test_renewal_skips_a_manager_with_a_wrong_clock(
             certificate = issue_node_certificate(
                 root,
                 request.csr_pem,
-                node_id=node_id_of(request.csr_pem),
+                node_id=key_id_of_request(request.csr_pem),
                 cluster_id="c1",
                 role=Role.WORKER,
                 now=now + ahead[address],
@@ -162,7 +162,7 @@ async def test_machine_with_wrong_clock_joins_or_is_told(
     certificate = issue_node_certificate(
         root,
         keys.csr_pem,
-        node_id=node_id_of(keys.csr_pem),
+        node_id=key_id_of_request(keys.csr_pem),
         cluster_id="c1",
         role=Role.MANAGER,
         now=now - timedelta(days=30),

@@ -22,7 +22,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle
@@ -34,7 +34,7 @@ def config(tmp_path: Path) -> NodeConfig:
     """Return the configuration of a worker that has joined a cluster."""
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now), create_request()
-    node_id = node_id_of(keys.csr_pem)
+    node_id = key_id_of_request(keys.csr_pem)
     certificate = issue_node_certificate(
         root, keys.csr_pem, node_id=node_id, cluster_id="c1", role=Role.WORKER, now=now
     )

@@ -21,7 +21,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle
@@ -36,7 +36,7 @@ def bundle_of(role: Role) -> NodeBundle:
     certificate = issue_node_certificate(
         ROOT,
         KEYS.csr_pem,
-        node_id=node_id_of(KEYS.csr_pem),
+        node_id=key_id_of_request(KEYS.csr_pem),
         cluster_id="c1",
         role=role,
         now=datetime.now(UTC),
@@ -49,7 +49,9 @@ def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(module, "_RENEWAL_PAUSE_MIN_S", 0.01)
     monkeypatch.setattr(module, "_CLOCK_CHECK_S", 0.01, raising=False)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.identity.set_identity(StoredState("c1", node_id_of(KEYS.csr_pem)), bundle_of(Role.WORKER))
+    node.identity.set_identity(
+        StoredState("c1", key_id_of_request(KEYS.csr_pem)), bundle_of(Role.WORKER)
+    )
     return node
 
 
@@ -142,7 +144,7 @@ async def test_blocked_manager_rejoins_after_quick_promotion(
 ) -> None:
     """`swarmctl info` recommends demoting and promoting a manager that has lost its log."""
     worker.identity.set_identity(
-        StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
+        StoredState("c1", key_id_of_request(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
     management = worker._lifecycle
     await management.resume_manager()
@@ -222,7 +224,7 @@ async def test_leave_waits_for_demoted_manager_to_stop(
 ) -> None:
     """The manager must release its ports before the machine can join again."""
     worker.identity.set_identity(
-        StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
+        StoredState("c1", key_id_of_request(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
     ending = asyncio.Event()
 

@@ -37,7 +37,7 @@ def node(root: KeyPair, role: Role = Role.MANAGER, **options: timedelta) -> byte
 
 def admin(root: KeyPair, name: str = "Jane Doe") -> bytes:
     request = certificates.create_request()
-    return certificates.issue_admin_certificate(
+    return certificates.issue_user_certificate(
         root, request.csr_pem, name=name, cluster_id=CLUSTER, now=NOW
     )
 
@@ -134,7 +134,7 @@ def test_unacceptable_names_are_refused(root: KeyPair, name: str) -> None:
         admin(root, name)
 
 
-@pytest.mark.parametrize("role", [Role.ADMIN, Role.LOCAL])
+@pytest.mark.parametrize("role", [Role.USER, Role.LOCAL])
 def test_a_node_is_a_manager_or_a_worker(root: KeyPair, role: Role) -> None:
     with pytest.raises(SecurityError, match="a node's role must be manager or worker"):
         node(root, role)
@@ -142,7 +142,7 @@ def test_a_node_is_a_manager_or_a_worker(root: KeyPair, role: Role) -> None:
 
 def test_administrator_is_not_a_node(root: KeyPair) -> None:
     issued = admin(root)
-    assert certificates.identity_of(issued) == Identity("", Role.ADMIN, CLUSTER, "Jane Doe")
+    assert certificates.identity_of(issued) == Identity("", Role.USER, CLUSTER, "Jane Doe")
     certificates.verify_chain(issued, root.certificate_pem, now=NOW)
     with pytest.raises(SecurityError):
         certificates.verify_chain(issued, root.certificate_pem, now=NOW, name="swarm-admin")
@@ -206,13 +206,13 @@ def test_renewal_is_between_half_and_four_fifths_of_the_lifetime(root: KeyPair) 
 
 def test_a_nodes_id_follows_from_its_key() -> None:
     request = certificates.create_request()
-    node_id = certificates.node_id_of(request.csr_pem)
+    node_id = certificates.key_id_of_request(request.csr_pem)
     again = certificates.create_request(request.key_pem)
     assert again.key_pem == request.key_pem
-    assert certificates.node_id_of(again.csr_pem) == node_id
+    assert certificates.key_id_of_request(again.csr_pem) == node_id
     assert len(node_id) == 25
     assert node_id.isalnum()
-    assert certificates.node_id_of(certificates.create_request().csr_pem) != node_id
+    assert certificates.key_id_of_request(certificates.create_request().csr_pem) != node_id
 
 
 def test_invalid_pem_is_rejected() -> None:

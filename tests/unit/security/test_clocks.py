@@ -15,7 +15,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from tests.support.waiting import WAIT_S
 
@@ -30,7 +30,7 @@ def manager(issued_at: datetime = NOW) -> Iterator[tuple[str, KeyPair]]:
     certificate = issue_node_certificate(
         ROOT,
         request.csr_pem,
-        node_id=node_id_of(request.csr_pem),
+        node_id=key_id_of_request(request.csr_pem),
         cluster_id="c1",
         role=Role.MANAGER,
         now=issued_at,

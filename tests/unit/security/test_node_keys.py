@@ -61,7 +61,9 @@ def test_pending_request_keeps_its_key_until_saved(
     first = NodeKeys(tmp_path).pending_request()
     again = NodeKeys(tmp_path).pending_request()
     assert again.key_pem == first.key_pem
-    assert certificates.node_id_of(again.csr_pem) == certificates.node_id_of(first.csr_pem)
+    assert certificates.key_id_of_request(again.csr_pem) == certificates.key_id_of_request(
+        first.csr_pem
+    )
     pending = tmp_path / "certificates" / "pending.key"
     assert pending.stat().st_mode & 0o777 == 0o600
     assert not NodeKeys(tmp_path).exists()

@@ -12,7 +12,7 @@ from swarm.security.certificates import (
     create_request,
     create_root,
     issue_node_certificate,
-    node_id_of,
+    key_id_of_request,
 )
 from swarm.security.errors import AccessDenied
 from swarm.security.node_keys import NodeBundle
@@ -24,7 +24,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
 def a_node(root: KeyPair, role: Role, cluster: str = "c1") -> NodeBundle:
     request = create_request()
     certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=node_id_of(request.csr_pem), cluster_id=cluster,
+        root, request.csr_pem, node_id=key_id_of_request(request.csr_pem), cluster_id=cluster,
         role=role, now=NOW,
     )  # fmt: skip
     return NodeBundle(request.key_pem, certificate, root.certificate_pem)

@@ -17,7 +17,7 @@ from swarm.security import certificates, tls, tokens
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Caller, caller_from_auth_context
+from swarm.security.roles import Peer, peer_from_auth_context
 from tests.support.waiting import WAIT_S
 
 NOW = datetime.now(UTC)
@@ -28,7 +28,7 @@ class Service(join_pb2_grpc.JoinServicer):
 
     def __init__(self, root_pem: bytes) -> None:
         self.root_pem = root_pem
-        self.callers: list[Caller | SecurityError] = []
+        self.callers: list[Peer | SecurityError] = []
 
     async def GetRootCertificate(
         self,
@@ -36,7 +36,7 @@ class Service(join_pb2_grpc.JoinServicer):
         context: grpc.aio.ServicerContext,  # type: ignore[type-arg]
     ) -> join_pb2.RootCertificateResponse:
         try:
-            self.callers.append(caller_from_auth_context(context.auth_context()))
+            self.callers.append(peer_from_auth_context(context.auth_context()))
         except SecurityError as error:
             self.callers.append(error)
         return join_pb2.RootCertificateResponse(certificate_pem=self.root_pem)
@@ -84,7 +84,7 @@ async def test_nodes_and_administrators_are_authenticated(
 ) -> None:
     server, worker = bundle(root, "m1"), bundle(root, "w1", Role.WORKER)
     request = certificates.create_request()
-    admin = certificates.issue_admin_certificate(
+    admin = certificates.issue_user_certificate(
         root, request.csr_pem, name="jane", cluster_id="c1", now=NOW
     )
     service = Service(root.certificate_pem)
@@ -95,9 +95,9 @@ async def test_nodes_and_administrators_are_authenticated(
         jane = NodeBundle(request.key_pem, admin, root.certificate_pem)
         await ask(tls.manager_channel(target, jane))
     assert service.callers == [
-        Caller(Role.MANAGER, "m2", "c1", "node m2"),
-        Caller(Role.WORKER, "w1", "c1", "node w1"),
-        Caller(Role.ADMIN, "", "c1", "admin jane"),
+        Peer(Role.MANAGER, "m2", "c1", "node m2"),
+        Peer(Role.WORKER, "w1", "c1", "node w1"),
+        Peer(Role.USER, "", "c1", "admin jane"),
     ]
 
 
@@ -249,7 +249,7 @@ async def test_the_unix_socket_is_local(tmp_path: Path, root: certificates.KeyPa
         assert await ask(grpc.aio.insecure_channel(address)) == root.certificate_pem
         local = grpc.local_channel_credentials(grpc.LocalConnectionType.UDS)
         assert await ask(grpc.aio.secure_channel(address, local)) == root.certificate_pem
-    assert [caller.role for caller in service.callers if isinstance(caller, Caller)] == [
+    assert [caller.role for caller in service.callers if isinstance(caller, Peer)] == [
         Role.LOCAL,
         Role.LOCAL,
     ]

@@ -70,7 +70,9 @@ def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[a
 
 
 def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
-    return _about("cluster", "", "cluster", [*_examine_quorum(view), *_examine_certs(view, now_ns)])
+    return _about(
+        "cluster", "", "cluster", [*_examine_quorum(view), *_examine_tokens(view, now_ns)]
+    )
 
 
 def problems_of_transfers(view: View, volume: str, now_ns: int) -> list[api.Problem]:
@@ -180,18 +182,20 @@ def _examine_quorum(view: View) -> Iterator[api.Problem]:
         yield _warning("quorum", text, NODE_PATIENCE_NS)
 
 
-def _examine_certs(view: View, now_ns: int) -> Iterator[api.Problem]:
-    issued = (view.cluster() or api.Cluster()).admin_certificates
-    for made in {made.name: made for made in issued}.values():  # A renewal has the same name.
-        # A certificate that was made for a short time is meant to expire.
-        is_lasting = made.expires_at_ns - made.issued_at_ns > 2 * _EXPIRY_WARNING_NS
-        if is_lasting and abs(made.expires_at_ns - now_ns) < _EXPIRY_WARNING_NS:
-            day = datetime.fromtimestamp(made.expires_at_ns // NS_PER_SECOND, UTC).date()
-            text = (
-                f"The certificate of {made.name} is valid only until {day}. Renew it with "
-                "`swarmctl cert create`."
-            )
-            yield _warning(f"certificate-{made.id}", text)
+def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
+    for user in view.rows(api.User):
+        # A token with the same description replaces the older ones.
+        for token in {token.description: token for token in user.tokens}.values():
+            # A token that was made for a short time is meant to expire.
+            is_lasting = token.expires_at_ns - token.issued_at_ns > 2 * _EXPIRY_WARNING_NS
+            if is_lasting and abs(token.expires_at_ns - now_ns) < _EXPIRY_WARNING_NS:
+                day = datetime.fromtimestamp(token.expires_at_ns // NS_PER_SECOND, UTC).date()
+                name = user.spec.annotations.name
+                text = (
+                    f"Token {token.id} of user {name} is valid only until {day}. Replace it with "
+                    f"`swarmctl user token create {name}`."
+                )
+                yield _warning(f"token-{token.id}", text)
 
 
 def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:

@@ -35,6 +35,7 @@ StoreObject = (
     | api.Channel
     | api.BackupTarget
     | api.Transfer
+    | api.User
 )
 Row = TypeVar("Row", bound=StoreObject)
 RowKey = tuple[api.Table.ValueType, str]
@@ -181,6 +182,10 @@ def by_repository(transfer: api.Transfer) -> list[tuple[str, str]]:
     return [(transfer.target_id, transfer.repository)] if transfer.target_id else []
 
 
+def by_token(user: api.User) -> list[str]:
+    return [token.id for token in user.tokens]
+
+
 KINDS: Sequence[Kind[Any]] = (
     Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
     Kind(
@@ -251,6 +256,7 @@ KINDS: Sequence[Kind[Any]] = (
         api.TABLE_TRANSFER,
         indexes=[by_transferred_volume, by_phase, by_involved_node, by_repository],
     ),
+    Kind(api.User, api.TABLE_USER, indexes=[by_token], names=lambda u: [u.spec.annotations.name]),
 )
 TABLES = tuple(kind.table for kind in KINDS)
 KIND_BY_TABLE: Mapping[int, Kind[Any]] = {kind.table: kind for kind in KINDS}

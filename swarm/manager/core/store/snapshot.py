@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from google.protobuf.message import Message
 
 from swarm import api
+from swarm.manager.core.store.audit import StoredRecord
 from swarm.manager.core.store.kinds import KINDS, StoreObject
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.core.store.results import Remembered
@@ -50,9 +51,10 @@ class StoreImage:
     header: api.SnapshotHeader
     rows: Sequence[Sequence[StoreObject]]
     results: Sequence[Remembered]
+    audit_records: Sequence[StoredRecord]
 
     def pieces(self) -> Iterator[api.SnapshotPiece]:
-        """Yield the snapshot's header, then its objects, then the remembered request results.
+        """Yield the snapshot's header, its objects, the remembered results and the audit log.
 
         A piece is at most 64 KiB, unless a single object is larger.
         """
@@ -63,6 +65,7 @@ class StoreImage:
         yield api.SnapshotPiece(header=self.header).SerializeToString()
         yield from _pack_pieces(self._encode_rows())
         yield from _pack_pieces(_encode_field(_RESULTS, result.written) for result in self.results)
+        yield from _pack_pieces(_encode_field(_AUDIT, one.written) for one in self.audit_records)
 
     def _encode_rows(self) -> Iterator[bytes]:
         """Yield each row encoded as an element of `SnapshotPiece.objects`.
@@ -110,3 +113,4 @@ def _encode_varint(number: int) -> bytes:
 _HAS_LENGTH = 2
 _OBJECTS = _field_tag(api.SnapshotPiece, "objects")
 _RESULTS = _field_tag(api.SnapshotPiece, "results")
+_AUDIT = _field_tag(api.SnapshotPiece, "audit_records")

@@ -11,6 +11,7 @@ from google.protobuf.message import DecodeError
 from swarm import api
 from swarm.manager.core.store import objects
 from swarm.manager.core.store.address_index import network_conflict
+from swarm.manager.core.store.audit import AuditLog, StoredRecord
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
 from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, by_number, noun_of
 from swarm.manager.core.store.ports import find_port_conflict
@@ -41,6 +42,7 @@ class Store(Tables):
         super().__init__(check_mutation)
         # The log index of the last applied entry, or of the restored snapshot.
         self.applied_index = 0
+        self.audit = AuditLog()
         self._memory = RequestMemory()
         self._recent = RecentChanges()
 
@@ -145,6 +147,8 @@ class Store(Tables):
             raise
         else:
             self._commit_changes(done, changes)
+            if transaction.HasField("audit"):
+                self.audit.append_record(transaction.audit, at_ns)
             result = api.Result(store_version=self._version)
         self._memory.remember_result(request_id, result, at_ns)
         return result
@@ -329,7 +333,7 @@ class Store(Tables):
             conf_state=conf_state,
         )
         rows = [list(self._rows[table].values()) for table in TABLES]
-        return StoreImage(header, rows, self._memory.all_results())
+        return StoreImage(header, rows, self._memory.all_results(), self.audit.all_records())
 
     @classmethod
     def from_image(cls, image: StoreImage) -> "Store":
@@ -338,6 +342,7 @@ class Store(Tables):
         for table, rows in zip(TABLES, image.rows, strict=True):
             for row in rows:
                 store.load_row(table, row)
+        store.audit.load_records(image.audit_records)
         store.finish_loading(image.header, image.results)
         return store
 
@@ -385,6 +390,7 @@ class Restoration:
             table, obj = objects.unwrap(wrapped)
             self._store.load_row(table, obj)
         self._results += map(Remembered.from_message, piece.results)
+        self._store.audit.load_records(map(StoredRecord.from_message, piece.audit_records))
 
     def finish(self) -> Store:
         if self.header is None:

@@ -1,7 +1,5 @@
 """Transactions that create the cluster object and change its settings and credentials."""
 
-import re
-
 from swarm import api
 from swarm.manager.core.allocator.subnets import default_ingress
 from swarm.manager.core.store import View
@@ -14,7 +12,7 @@ from swarm.manager.core.validate.errors import (
     out_of_sequence,
 )
 from swarm.manager.core.validate.node import new_node
-from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
+from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import fill_settings
 
@@ -25,11 +23,6 @@ HEARTBEAT_PERIOD_NS = 1_000_000_000
 CERTIFICATE_EXPIRY_NS = 90 * 24 * 3600 * 1_000_000_000
 SNAPSHOT_INTERVAL = 10_000
 
-ADMIN_LIFETIME_NS = 365 * 24 * 3600 * 1_000_000_000
-# The cluster object records at most this many admin certificates. The oldest are dropped.
-ADMIN_CERTIFICATES_MAX = 500
-
-_ADMIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 _HEARTBEAT_PERIOD_MIN_NS = 100_000_000
 _REBALANCE_AFTER_MIN_NS = 1_000_000_000
 _CERTIFICATE_EXPIRY_MIN_NS = 3600 * 1_000_000_000
@@ -124,41 +117,6 @@ def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
     changed = copy_with(cluster)
     changed.secrets.unlock_key = unlock_key
     return objects.replace(changed, who)
-
-
-def admin_certificate(
-    key_id: str, name: str, lifetime_ns: int, now_ns: int, who: str
-) -> api.AdminCertificate:
-    """Return a validated record for a new admin certificate. A lifetime of 0 means one year."""
-    if not _ADMIN_NAME.fullmatch(name):
-        raise InvalidRequest(
-            f"Invalid administrator name {name!r}. Use 1 to 64 letters, digits or one of "
-            "_.@- and start with a letter or digit."
-        )
-    lifetime_ns = lifetime_ns or ADMIN_LIFETIME_NS
-    if lifetime_ns < _CERTIFICATE_EXPIRY_MIN_NS:
-        raise InvalidRequest("a certificate's expiry must be at least 1h")
-    return api.AdminCertificate(
-        id=key_id,
-        name=name,
-        who=who,
-        issued_at_ns=now_ns,
-        expires_at_ns=time_after(now_ns, lifetime_ns),
-    )
-
-
-def record_certificate(view: View, made: api.AdminCertificate) -> api.Transaction:
-    """Build a transaction that records an admin certificate and drops the expired records."""
-    cluster = _require_cluster(view)
-    valid = [
-        other
-        for other in cluster.admin_certificates
-        if other.expires_at_ns > made.issued_at_ns and other.id != made.id
-    ]
-    changed = copy_with(cluster)
-    del changed.admin_certificates[:]
-    changed.admin_certificates.extend([*valid, made][-ADMIN_CERTIFICATES_MAX:])
-    return objects.replace(changed, made.who)
 
 
 def _require_cluster(view: View) -> api.Cluster:

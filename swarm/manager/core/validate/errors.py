@@ -15,6 +15,8 @@ class ErrorCode(Enum):
     CONFLICT = "conflict"
     ALREADY_EXISTS = "already exists"
     FAILED_PRECONDITION = "failed precondition"
+    REFUSED = "refused"
+    UNAUTHENTICATED = "unauthenticated"
 
 
 class InvalidRequest(Exception):  # noqa: N818
@@ -35,6 +37,13 @@ class FailedPrecondition(InvalidRequest):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, ErrorCode.FAILED_PRECONDITION)
+
+
+class Refused(InvalidRequest):
+    """The user has no right to do this. The message names the user, the object and the setting."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, ErrorCode.REFUSED)
 
 
 def _shorten(message: str) -> str:
@@ -74,12 +83,14 @@ _CODES = {
     api.RESULT_STALE_TERM: ErrorCode.CONFLICT,
     api.RESULT_IN_USE: ErrorCode.FAILED_PRECONDITION,
     api.RESULT_PRECONDITION: ErrorCode.FAILED_PRECONDITION,
+    api.RESULT_REFUSED: ErrorCode.REFUSED,
 }
 _RESULTS = {
     ErrorCode.NOT_FOUND: api.RESULT_NOT_FOUND,
     ErrorCode.CONFLICT: api.RESULT_VERSION,
     ErrorCode.ALREADY_EXISTS: api.RESULT_EXISTS,
     ErrorCode.FAILED_PRECONDITION: api.RESULT_PRECONDITION,
+    ErrorCode.REFUSED: api.RESULT_REFUSED,
 }
 
 
@@ -91,6 +102,6 @@ def rejection_error(result: api.Result) -> InvalidRequest:
 def result_of(invalid: InvalidRequest) -> api.Result:
     """Convert an exception to a transaction result.
 
-    The exception's code must not be ErrorCode.INVALID.
+    The exception's code must not be INVALID or UNAUTHENTICATED.
     """
     return api.Result(code=_RESULTS[invalid.code], message=invalid.message, rejected=True)

@@ -22,6 +22,7 @@ from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.tasks import is_terminal
 from tests.support.small_cluster import SmallCluster
+from tests.support.users import ROOT
 
 SUCCEEDED, FAILED = api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_FAILED
 
@@ -35,7 +36,7 @@ class Shop(SmallCluster):
         self.started: list[tuple[str, str]] = []
 
     def submit(self, transaction: api.Transaction) -> None:
-        transaction = next(requests.commit("", lambda: self.store, lambda: transaction))
+        transaction = next(requests.commit("", lambda: self.store, lambda: transaction, ROOT))
         applied = self.apply([transaction])
         assert applied.results[0].code == api.RESULT_OK, applied.results
         self.commit(self.handle(applied.changes))

@@ -1,0 +1,80 @@
+"""`swarmctl audit`: shows the audit log."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from datetime import datetime
+
+import click
+
+from swarm import api
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import Column, print_list
+from swarm.client.operations.filters import parse_moment
+from swarm.model.limits import AUDIT_RECORDS_MAX
+from swarm.model.units import NS_PER_SECOND
+from swarm.model.users import record_to_json
+
+_COLUMNS = tuple(
+    Column(field, field.upper())
+    for field in record_to_json(api.AuditRecord())  # A template can name every field.
+)
+# The widths are fixed, so that the lines that come later still fit under the header.
+_LINE = "{:<19}   {:<14}   {:<15}   {:<14}   {:<7}   {}"
+
+
+@docker_command("audit", help="Show who did what, and what was refused")
+@flags.docker_bool_option("--follow", "-f", help="Keep showing new records")
+@flags.format_option()
+@flags.docker_bool_option("--refused", help="Show only what was refused")
+@click.option("--since", type=flags.STRING, help="Show records since a timestamp or a time ago")
+@click.option("--stack", type=flags.STRING, help="Show only the records of this stack")
+@click.option("--tail", "-n", type=flags.UINT, help="Show only this many of the newest records")
+@click.option("--user", type=flags.STRING, help="Show only the records of this user")
+@click.pass_obj
+def audit(
+    session: Session,
+    follow: bool,
+    format: str | None,
+    refused: bool,
+    since: str | None,
+    stack: str | None,
+    tail: int | None,
+    user: str | None,
+) -> None:
+    request = api.AuditRequest(
+        user=user or "",
+        stack=stack or "",
+        since_ns=parse_moment("since", since),
+        only_refused=refused,
+        tail=None if tail is None else min(tail, AUDIT_RECORDS_MAX),
+        follow=follow,
+    )
+    format = None if format == "table" else format
+    pages = (answer.records for answer in session.client.users.audit(request))
+    if not follow:
+        pages = iter([[record for page in pages for record in page]])
+    for number, records in enumerate(pages):
+        if format:
+            if records or not number:
+                print_list(map(record_to_json, records), _COLUMNS, format=format)
+        else:
+            _print_lines(records, with_header=not number)
+        sys.stdout.flush()
+
+
+def _print_lines(records: Sequence[api.AuditRecord], *, with_header: bool) -> None:
+    if with_header:
+        click.echo(_LINE.format("TIME", "USER", "FROM", "ACTION", "RESULT", "DETAILS"))
+    for record in records:
+        at = f"{datetime.fromtimestamp(record.at_ns // NS_PER_SECOND).astimezone():%F %T}"
+        more = f" (and {record.more_refusals} more refusals)" if record.more_refusals else ""
+        result, caller = "refused" if record.refused else "ok", record.caller
+        click.echo(
+            _LINE.format(
+                at, caller.who, caller.address, record.action, result, record.details + more
+            )
+        )

@@ -1,0 +1,312 @@
+"""`swarmctl user` and `swarmctl whoami`: manage users, their rights and their tokens."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import TypeVar
+
+import click
+
+from swarm import api
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import DockerGroup, docker_command
+from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
+from swarm.cli.framework.session import Session
+from swarm.cli.framework.verbs import inspect_command, remove_command
+from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.client import Client
+from swarm.client.connection import retry_on_conflict
+from swarm.model.docker.json_values import Json
+from swarm.model.times import fixed_nano
+from swarm.model.units import NS_PER_SECOND
+from swarm.model.users import describe_rights, format_ports, role_name
+
+_Item = TypeVar("_Item")
+
+_USER_COLUMNS = (
+    Column("ID", "ID", default=False),
+    Column("Name", "NAME"),
+    Column("Role", "ROLE"),
+    Column("Stacks", "STACKS"),
+    Column("Networks", "NETWORKS"),
+    Column("Ports", "PORTS"),
+    Column("HostAccess", "HOST ACCESS"),
+    Column("Tokens", "TOKENS"),
+)
+_TOKEN_COLUMNS = (
+    Column("ID", "ID"),
+    Column("User", "USER"),
+    Column("Description", "DESCRIPTION"),
+    Column("Created", "CREATED"),
+    Column("CreatedBy", "CREATED BY"),
+    Column("Expires", "EXPIRES"),
+)
+_ROLE_HELP = "Set the role: viewer, deployer or admin"
+_HOST_ACCESS_HELP = "Allow bind mounts, devices and privileges, which make the user root"
+
+
+def _parse_role(text: str) -> api.UserRole.ValueType:
+    if text not in ("viewer", "deployer", "admin"):
+        raise ValueError("choose viewer, deployer or admin")
+    return api.UserRole.Value(f"USER_ROLE_{text.upper()}")
+
+
+def _parse_ports(text: str) -> api.PortRange:
+    found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    if found is None:
+        raise ValueError("write a port or a range, such as 8000-8099")
+    return api.PortRange(first=int(found[1]), last=int(found[2] or found[1]))
+
+
+_ROLE = flags.Value("role", _parse_role)
+_PORTS = flags.Value("ports", _parse_ports)
+_token_options = flags.option_group(
+    click.option(
+        "--description", type=flags.STRING, default="", help="Say what the token is used for"
+    ),
+    click.option(
+        "--expiry", type=flags.DURATION, help="Set how long the token lasts (default 8760h0m0s)"
+    ),
+)
+
+user = DockerGroup("user", help="Manage users and their tokens")
+token = DockerGroup("token", help="Manage users' tokens")
+user.add_command(token)
+user.add_command(inspect_command("user", lambda client, name: _to_json(client.users.get(name))))
+user.add_command(remove_command("user", lambda client, name: client.users.remove(name)))
+
+
+@user.command("create", help="Create a user, and print a first token")
+@click.option("--role", type=_ROLE, help=_ROLE_HELP)
+@flags.list_option("--stack", help="Give the user a stack, or all that match a prefix like 'pr-*'")
+@flags.list_option("--network", help="Let the user's services join a network outside their stacks")
+@flags.list_option("--publish", type=_PORTS, help="Let them publish a port, or a range of ports")
+@flags.docker_bool_option("--host-access", help=_HOST_ACCESS_HELP)
+@_token_options
+@click.argument("name", metavar="USER")
+@click.pass_obj
+def create(
+    session: Session,
+    name: str,
+    role: api.UserRole.ValueType | None,
+    stack: Sequence[str],
+    network: Sequence[str],
+    publish: Sequence[api.PortRange],
+    host_access: bool,
+    description: str,
+    expiry: int | None,
+) -> None:
+    spec = api.UserSpec(
+        annotations=api.Annotations(name=name),
+        role=role or api.USER_ROLE_UNSPECIFIED,
+        stacks=stack,
+        networks=network,
+        ports=publish,
+        host_access=host_access,
+    )
+    users = session.client.users
+    _print_token(users.create(spec, lifetime_ns=_lifetime_ns(expiry), description=description))
+    print_warnings(_find_warnings(session.client, spec))
+
+
+@user.command("update", help="Change a user's rights, also for the existing tokens")
+@click.option("--role", type=_ROLE, help=_ROLE_HELP)
+@flags.list_option("--stack-add", help="Give the user a stack")
+@flags.list_option("--stack-rm", help="Take a stack away")
+@flags.list_option("--network-add", help="Let the user's services join a network")
+@flags.list_option("--network-rm", help="Take a network away")
+@flags.list_option("--publish-add", type=_PORTS, help="Let them publish a port, or a range")
+@flags.list_option("--publish-rm", type=_PORTS, help="Take a port or a range away")
+@flags.docker_bool_option("--host-access", default=None, help=_HOST_ACCESS_HELP)
+@click.argument("reference", metavar="USER")
+@click.pass_obj
+def update(
+    session: Session,
+    reference: str,
+    role: api.UserRole.ValueType | None,
+    stack_add: Sequence[str],
+    stack_rm: Sequence[str],
+    network_add: Sequence[str],
+    network_rm: Sequence[str],
+    publish_add: Sequence[api.PortRange],
+    publish_rm: Sequence[api.PortRange],
+    host_access: bool | None,
+) -> None:
+    def attempt() -> api.User:
+        found = session.client.users.get(reference)
+        old = found.spec
+        # A new role drops the settings that it can't have.
+        kept = old if role in (None, api.USER_ROLE_DEPLOYER) else api.UserSpec()
+        stacks = () if role == api.USER_ROLE_ADMIN else old.stacks
+        spec = api.UserSpec(
+            annotations=old.annotations,
+            role=role or old.role,
+            stacks=_change_list("--stack-rm", stacks, stack_add, stack_rm),
+            networks=_change_list("--network-rm", kept.networks, network_add, network_rm),
+            ports=_change_list("--publish-rm", kept.ports, publish_add, publish_rm),
+            host_access=kept.host_access if host_access is None else host_access,
+        )
+        return session.client.users.update(found.id, found.meta.version, spec)
+
+    spec = retry_on_conflict(attempt).spec
+    click.echo(reference)
+    warnings = _find_warnings(session.client, spec) if host_access or network_add else []
+    if network_rm or publish_rm or host_access is False:
+        warnings.append("The user's running services keep what they have, until you update them.")
+    print_warnings(warnings)
+
+
+@user.command("ls", aliases=("list",), help="List users")
+@flags.format_option()
+@flags.quiet_option("Only display names")
+@click.pass_obj
+def ls(session: Session, format: str | None, quiet: bool) -> None:
+    rows = map(_to_row, sorted(session.client.users.list(), key=_name_of))
+    print_list(rows, _USER_COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+
+
+@token.command("create", help="Print another token of a user")
+@_token_options
+@click.argument("reference", metavar="USER")
+@click.pass_obj
+def create_token(session: Session, reference: str, description: str, expiry: int | None) -> None:
+    users, lifetime_ns = session.client.users, _lifetime_ns(expiry)
+    _print_token(users.create_token(reference, lifetime_ns=lifetime_ns, description=description))
+
+
+@token.command("ls", aliases=("list",), help="List the tokens of all users, or of one")
+@flags.format_option()
+@flags.quiet_option()
+@click.argument("reference", metavar="USER", required=False)
+@click.pass_obj
+def list_tokens(session: Session, reference: str | None, format: str | None, quiet: bool) -> None:
+    users = session.client.users
+    found = sorted(users.list() if reference is None else [users.get(reference)], key=_name_of)
+    rows = [_token_row(owner, one) for owner in found for one in owner.tokens]
+    print_list(rows, _TOKEN_COLUMNS, format=format, quiet=quiet)
+
+
+@token.command("rm", aliases=("remove",), help="Revoke one or more tokens")
+@click.argument("references", metavar="ID", nargs=-1, required=True)
+@click.pass_obj
+def remove_tokens(session: Session, references: Sequence[str]) -> None:
+    act_on_each(references, session.client.users.remove_token)
+
+
+@docker_command("whoami", help="Show your user, its rights and its token")
+@click.pass_obj
+def whoami(session: Session) -> None:
+    answer = session.client.users.get_caller()
+    click.echo(f"User:    {answer.caller.who}")
+    click.echo(f"Rights:  {describe_rights(answer.user.spec)}")
+    own = [one for one in answer.user.tokens if one.id == answer.caller.token_id]
+    for one in own:
+        click.echo(f"Token:   {one.id}")
+        click.echo(f"Expires: {_describe_expiry(one)}")
+    if not own:
+        click.echo("Token:   none, because you use a manager's unix socket")
+
+
+def _lifetime_ns(expiry: int | None) -> int:
+    # For a manager, 0 means the default.
+    if expiry == 0:
+        raise CliError("A token's expiry must be at least 1h.")
+    return expiry or 0
+
+
+def _print_token(text: str) -> None:
+    click.echo(text)
+    click.echo("Keep this token secret. It is shown only once. Use it as SWARM_TOKEN.", err=True)
+
+
+def _change_list(
+    flag: str, items: Iterable[_Item], added: Sequence[_Item], removed: Sequence[_Item]
+) -> list[_Item]:
+    """Add and remove items. Raise CliError for one that is missing, as its right might remain."""
+    kept = list(items)
+    for item in removed:
+        if item not in kept:
+            shown = format_ports(item) if isinstance(item, api.PortRange) else item
+            raise CliError(
+                f"{flag} {shown}: The user has no such entry. Copy one from `swarmctl user ls`."
+            )
+    kept = [item for item in kept if item not in removed]
+    return kept + [item for item in added if item not in kept]
+
+
+def _find_warnings(client: Client, spec: api.UserSpec) -> list[str]:
+    networks = client.networks.list() if spec.networks else ()
+    existing = {network.spec.annotations.name for network in networks}
+    warnings = [f"There is no network {n} yet." for n in spec.networks if n not in existing]
+    if spec.host_access:
+        warnings.append(
+            f"With host access, {spec.annotations.name} can become root on every node. The limit "
+            "to stacks then only prevents accidents."
+        )
+    return warnings
+
+
+def _name_of(row: api.User) -> str:
+    return row.spec.annotations.name
+
+
+def _describe_expiry(row: api.Token) -> str:
+    end = datetime.fromtimestamp(row.expires_at_ns // NS_PER_SECOND, UTC)
+    return f"{end:%Y-%m-%d %H:%M} UTC" + (
+        " (expired)" if row.expires_at_ns < time.time_ns() else ""
+    )
+
+
+def _to_row(row: api.User) -> dict[str, object]:
+    return {
+        "ID": row.id,
+        "Name": _name_of(row),
+        "Role": role_name(row.spec.role),
+        "Stacks": ",".join(row.spec.stacks),
+        "Networks": ",".join(row.spec.networks),
+        "Ports": ",".join(map(format_ports, row.spec.ports)),
+        "HostAccess": row.spec.host_access,
+        "Tokens": sum(one.expires_at_ns > time.time_ns() for one in row.tokens),
+    }
+
+
+def _token_row(owner: api.User, row: api.Token) -> dict[str, object]:
+    return {
+        "ID": row.id,
+        "User": _name_of(owner),
+        "Description": row.description,
+        "Created": time_ago(row.issued_at_ns),
+        "CreatedBy": row.who,
+        "Expires": _describe_expiry(row),
+    }
+
+
+def _to_json(row: api.User) -> Json:
+    tokens = [
+        {
+            "ID": one.id,
+            "Description": one.description,
+            "CreatedAt": fixed_nano(one.issued_at_ns),
+            "CreatedBy": one.who,
+            "ExpiresAt": fixed_nano(one.expires_at_ns),
+        }
+        for one in row.tokens
+    ]
+    spec = {
+        "Name": _name_of(row),
+        "Role": role_name(row.spec.role),
+        "Stacks": list(row.spec.stacks),
+        "Networks": list(row.spec.networks),
+        "Ports": [format_ports(ports) for ports in row.spec.ports],
+        "HostAccess": row.spec.host_access,
+    }
+    return {
+        "ID": row.id,
+        "CreatedAt": fixed_nano(row.meta.created_at_ns),
+        "UpdatedAt": fixed_nano(row.meta.updated_at_ns),
+        "Spec": spec,
+        "Tokens": tokens,
+    }

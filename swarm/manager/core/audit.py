@@ -1,0 +1,242 @@
+"""Writes the audit record of a transaction, a call or a refusal.
+
+A record names objects and fields. It quotes no value that could be a secret.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
+from typing import Any
+
+from google.protobuf.message import Message
+
+from swarm import api
+from swarm.manager.core.rights import is_admin, stacks_named_by
+from swarm.manager.core.rights.ownership import RowChange, owns_stack, row_changes, stack_of_row
+from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
+from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
+from swarm.model.modes import replicas_in
+from swarm.model.units import blank_unprintable
+from swarm.model.users import describe_rights
+
+# The action of any other method is made of its name, so "DeployStack" becomes "stack deploy".
+_ACTION_BY_METHOD = {
+    "Attach": "attach",
+    "Backup": "cluster backup",
+    "EndCanaries": "promote or abort",
+    "JoinCluster": "join",
+    "JoinTokens": "join-token",
+    "ListProcesses": "top",
+    "Plan": "plan",
+    "ReadFiles": "cp",
+    "ReadRoot": "export",
+    "ServiceHistory": "service history",
+    "ServiceLogs": "service logs",
+    "StackHistory": "stack history",
+    "UnlockKey": "unlock-key",
+    "WriteFiles": "cp",
+}
+# The parts of these fields are named one by one.
+_OPENED_FIELDS = frozenset({"spec", "annotations", "task", "container", "secrets", "registry"})
+_UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults"})
+_SHORT_DIGEST_LENGTH = len("sha256:") + 12
+
+
+def describe_transaction(
+    view: View, caller: api.Caller, transaction: api.Transaction
+) -> api.AuditRecord:
+    """Return the record of a transaction that hasn't been applied to `view` yet."""
+    changes = list(row_changes(view, transaction))
+    new_specs = {new.id: new.spec for _, new in changes if isinstance(new, api.ServiceRevision)}
+    stacks = (stack_of_row(view, row) for change in changes for row in change if row is not None)
+    parts = (_describe_change(view, change, new_specs) for change in changes)
+    return _new_record(caller, stacks, _join_parts(parts) or "nothing changed")
+
+
+def describe_call(view: View, caller: api.Caller, request: Message) -> api.AuditRecord | None:
+    """Return the record of a call that matters although it changes no row, or else None."""
+    action = ""
+    match request:
+        case api.AttachInput() if request.HasField("start"):
+            details = _task_name(view, request.start.reference)
+            if command := request.start.exec.command:
+                action, details = "exec", f"{details}: {_program_of(command[0])}"
+        case api.ReadFilesRequest(stat_only=False):
+            details = f"from {_task_name(view, request.task_id)}"
+        case api.WriteFilesRequest() if request.task_id:
+            details = f"to {_task_name(view, request.task_id)}"
+        case api.ReadRootRequest(list_changes=False) | api.CommitContainerRequest():
+            details = _task_name(view, request.task_id)
+        case api.SaveImageRequest():
+            details = ", ".join(request.references)
+        case api.PushImageRequest():
+            details = request.reference
+        case api.BuildImageRequest() if request.HasField("settings"):
+            details = f"started: {', '.join(request.settings.names) or 'an image without a name'}"
+        case api.RemoveVolumesRequest(dry_run=False):
+            details = ", ".join(place.name for place in (*request.volumes, *request.kept))
+        case api.BackupRequest():
+            details = "the cluster's state and keys"
+        case (
+            api.JoinTokensRequest(rotate_worker=False, rotate_manager=False)
+            | api.UnlockKeyRequest(rotate=False)
+        ):
+            details = "shown"
+        case _:
+            return None
+    record = _new_record(caller, stacks_named_by(view, caller.method, request), details)
+    record.action = action or record.action
+    return record
+
+
+def describe_refusal(
+    view: View, caller: api.Caller, request: Message | None, reason: str
+) -> api.AuditRecord:
+    """Return the record of a refused call. `request` is None if it hasn't been read."""
+    stacks = stacks_named_by(view, caller.method, request) if request is not None else ()
+    # The remedy in the later sentences would only lengthen the log.
+    record = _new_record(caller, stacks, reason.partition(". ")[0])
+    record.refused = True
+    if isinstance(request, api.AttachInput) and request.start.HasField("exec"):
+        record.action = "exec"
+    return record
+
+
+def may_read(user: api.User, record: api.AuditRecord) -> bool:
+    """Return True for an admin, for the record's author, and for the owner of all its stacks."""
+    if is_admin(user) or (user.id and user.id == record.caller.user_id):
+        return True
+    return bool(record.stacks) and all(owns_stack(user, stack) for stack in record.stacks)
+
+
+def _new_record(caller: api.Caller, stacks: Iterable[str], details: str) -> api.AuditRecord:
+    data = blank_unprintable(details[: AUDIT_DETAILS_BYTES_MAX + 1]).encode()
+    if len(data) > AUDIT_DETAILS_BYTES_MAX:
+        data = data[: AUDIT_DETAILS_BYTES_MAX - 4] + b" ..."
+    names = sorted({stack[:NAME_LENGTH_MAX] for stack in stacks if stack})
+    return api.AuditRecord(
+        caller=caller,
+        action=action_of(caller.method),
+        stacks=names if len(names) <= AUDIT_STACKS_MAX else (),
+        details=data.decode(errors="ignore"),
+    )
+
+
+@cache
+def action_of(method: str) -> str:
+    """Return the words of the command that calls a method of the control API."""
+    verb, *noun = re.findall("[A-Z][a-z]*", method) or [""]
+    return _ACTION_BY_METHOD.get(method) or " ".join((*noun, verb)).lower()
+
+
+def _join_parts(parts: Iterable[str]) -> str:
+    """Join the distinct parts, and stop reading them when the record is full."""
+    kept: dict[str, None] = {}
+    for part in filter(None, parts):
+        kept[part] = None
+        if sum(map(len, kept)) > AUDIT_DETAILS_BYTES_MAX:
+            break
+    return "; ".join(kept)
+
+
+def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]) -> str:
+    old, new = change
+    row = new if new is not None else old
+    if row is None or isinstance(row, api.ServiceRevision | api.Release | api.Member):
+        return ""
+    name = _name_of(row)
+    if new is None or isinstance(row, api.Task):
+        return f"{name}: removed" if new is None else name
+    if isinstance(new, api.Service):
+        spec = new_specs.get(revision_id(new.id, new.revision)) or view.spec(new.id, new.revision)
+        old_spec = view.spec(old.id, old.revision) if isinstance(old, api.Service) else None
+        said = list(_describe_spec(old_spec, spec or api.ServiceSpec()))
+    elif isinstance(new, api.User):
+        said = list(_describe_user(old if isinstance(old, api.User) else api.User(), new))
+    else:
+        said = ["created"] if old is None else []
+    if not said and old is not None:
+        said = list(_as_changed(_changed_fields(old, new)))
+    return f"{name}: {', '.join(said)}" if said else name
+
+
+def _describe_spec(old: api.ServiceSpec | None, new: api.ServiceSpec) -> Iterator[str]:
+    image = _short_image(new.task.container.image)
+    if old is None:
+        yield f"created with image {image}"
+        return
+    fields = _changed_fields(old, new)
+    if "image" in fields:
+        yield f"image {_short_image(old.task.container.image)} -> {image}"
+    if "replicated" in fields:
+        yield f"replicas {replicas_in(old)} -> {replicas_in(new)}"
+    yield from _as_changed([field for field in fields if field not in ("image", "replicated")])
+
+
+def _describe_user(old: api.User, new: api.User) -> Iterator[str]:
+    if old.spec != new.spec:
+        yield f"{'now' if old.id else 'created as'} {describe_rights(new.spec)}"
+    before, after = ({token.id for token in user.tokens} for user in (old, new))
+    yield from (f"token {key} created" for key in sorted(after - before))
+    yield from (f"token {key} removed" for key in sorted(before - after))
+
+
+def _as_changed(fields: list[str]) -> Iterator[str]:
+    if fields:
+        yield f"{', '.join(dict.fromkeys(fields))} changed"
+
+
+def _changed_fields(old: Message, new: Message) -> list[str]:
+    """Return the names of the fields that differ between two messages of one type."""
+    before, after = dict(old.ListFields()), dict(new.ListFields())
+    names: list[str] = []
+    for field in {**before, **after}:
+        if field.name in _UNNAMED_FIELDS or before.get(field) == after.get(field):
+            continue
+        if field.name in _OPENED_FIELDS and not field.is_repeated:
+            names += _changed_fields(getattr(old, field.name), getattr(new, field.name))
+        else:
+            names.append(field.name)
+    return names
+
+
+def _name_of(row: StoreObject) -> str:
+    match row:
+        case api.Service():
+            return row.name
+        case api.Task():
+            return f"task {row.service_name}.{row.slot or row.node_id}"
+        case api.Cluster():
+            return "cluster"
+        case api.Node():
+            names = [row.description.hostname]
+        case api.Transfer():
+            kind = api.TransferKind.Name(row.kind).removeprefix("TRANSFER_KIND_").lower()
+            return f"{kind} of {', '.join(row.volumes)}"
+        case api.VolumeRecord():
+            return f"volume {row.name} on {row.hostname}"
+        case _:
+            read_names = KIND_BY_TYPE[type(row)].names
+            names = read_names(row) if read_names else ()
+    return f"{noun_of(table_of(row))} {', '.join(names) or _short_image(row.id)}"
+
+
+def _short_image(image: str) -> str:
+    name, mark, digest = image.partition("sha256:")
+    return name + (mark + digest)[:_SHORT_DIGEST_LENGTH]
+
+
+def _task_name(view: View, reference: str) -> str:
+    if (service := view.service(reference)) is not None:
+        return service.name
+    try:
+        return _name_of(resolve.task(view, reference)).removeprefix("task ")
+    except InvalidRequest:
+        return reference
+
+
+def _program_of(word: str) -> str:
+    """Return the first word of a command. A whole command line may have been quoted as one word."""
+    return re.split(r"[\s=]", word.strip(), maxsplit=1)[0]

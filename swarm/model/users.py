@@ -1,0 +1,39 @@
+"""The words in which users' rights and audit records are shown."""
+
+from __future__ import annotations
+
+from swarm import api
+from swarm.model.times import fixed_nano
+
+
+def role_name(role: api.UserRole.ValueType) -> str:
+    return api.UserRole.Name(role).removeprefix("USER_ROLE_").lower()
+
+
+def format_ports(ports: api.PortRange) -> str:
+    return str(ports.first) if ports.first == ports.last else f"{ports.first}-{ports.last}"
+
+
+def describe_rights(spec: api.UserSpec) -> str:
+    """Return a phrase such as "deployer of shop with network proxy and ports 8000-8099"."""
+    extras = [f"network {name}" for name in spec.networks]
+    extras += [f"ports {format_ports(ports)}" for ports in spec.ports]
+    extras += ["host access"] if spec.host_access else []
+    stacks = f" of {', '.join(spec.stacks)}" if spec.stacks else ""
+    return role_name(spec.role) + stacks + (f" with {' and '.join(extras)}" if extras else "")
+
+
+def record_to_json(record: api.AuditRecord) -> dict[str, object]:
+    """Return an audit record as `swarmctl audit` and the managers' logs show it."""
+    return {
+        "Number": record.number,
+        "Time": fixed_nano(record.at_ns),
+        "User": record.caller.who,
+        "Token": record.caller.token_id,
+        "From": record.caller.address,
+        "Action": record.action,
+        "Stacks": list(record.stacks),
+        "Result": "refused" if record.refused else "ok",
+        "Count": 1 + record.more_refusals,
+        "Details": record.details,
+    }
