@@ -20,17 +20,17 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.api.v1.raft_pb2_grpc import RaftStub
-from swarm.manager.api.authorization import FORWARDED_FOR
+from swarm.manager.api.callers import FORWARDED_FOR, CallContext
 from swarm.manager.api.calls import CallStream
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.errors import Unavailable
 from swarm.manager.transport import RAFT_ID_METADATA
 from swarm.model import limits
+from swarm.model.acting import ACTS_AS, Visitor
 from swarm.model.login import Login
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
@@ -46,7 +46,6 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
-    identity_of,
     issue_node_certificate,
     issue_user_certificate,
     key_id_of_request,
@@ -60,10 +59,14 @@ from swarm.security.tls import (
     node_server_credentials,
 )
 from swarm.security.tokens import generate_token
+from tests.support.users import ROOT
 from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
+
+
+FOR_ROOT = ((FORWARDED_FOR, ROOT.SerializeToString()),)
 
 
 class OneManager:
@@ -76,6 +79,7 @@ class OneManager:
             self.config, StateFolder(folder), addresses, api.InitRequest()
         )
         self.stopped: list[str] = []
+        self.alice: NodeBundle | None = None
         self.role = ManagerServer(
             self.config,
             StateFolder(folder),
@@ -114,16 +118,19 @@ class OneManager:
     def channel(self, bundle: NodeBundle) -> grpc.aio.Channel:
         return manager_channel(self.addresses.node_address, bundle)
 
-    def admin(self, name: str = "alice") -> grpc.aio.Channel:
+    async def add_user(self, name: str, role: api.UserRole.ValueType) -> NodeBundle:
+        """Create a user, and return the keys of its token."""
         keys = create_request()
-        certificate = issue_user_certificate(
-            self.root,
-            keys.csr_pem,
-            name=name,
-            cluster_id=self.state.cluster_id,
-            now=datetime.now(UTC),
+        request = api.CreateUserRequest(
+            spec=api.UserSpec(annotations=api.Annotations(name=name), role=role),
+            token=api.TokenRequest(csr_pem=keys.csr_pem),
         )
-        return self.channel(NodeBundle(keys.key_pem, certificate, self.root.certificate_pem))
+        made = (await self.role.unguarded.CreateUser(request, CallContext(ROOT))).credentials
+        return NodeBundle(keys.key_pem, made.certificate_pem, made.root_certificate_pem)
+
+    def admin(self) -> grpc.aio.Channel:
+        assert self.alice is not None
+        return self.channel(self.alice)
 
 
 @pytest.fixture
@@ -133,6 +140,7 @@ async def manager(tmp_path: Path) -> AsyncIterator[OneManager]:
     one = OneManager(tmp_path, Addresses(address, address, 2377))
     await one.role.start()
     await one.role.manager.read(10)
+    one.alice = await one.add_user("alice", api.USER_ROLE_ADMIN)
     yield one
     await one.role.stop()
 
@@ -187,17 +195,25 @@ def asks(request: pytest.FixtureRequest) -> Asks:
 
 
 async def test_admin_can_use_control_api_and_is_recorded(manager: OneManager, asks: Asks) -> None:
-    async with manager.admin("alice") as channel:
+    async with manager.admin() as channel:
         answer = await asks(channel).CreateService(a_service("web"), timeout=WAIT_S)
     row = manager.store.revision_row(answer.service.service.id, 1)
     assert row is not None
-    assert row.who == "admin alice"
+    assert row.who == "alice"
+    record = manager.store.audit.all_records()[-1].to_message()
+    assert (record.caller.who, record.action) == ("alice", "service create")
+    assert record.caller.address.startswith("127.")
 
 
 async def test_socket_watch_ends_when_node_stops_managing(
     manager: OneManager,
 ) -> None:
-    context = SimpleNamespace(time_remaining=lambda: None)
+    context = SimpleNamespace(
+        auth_context=lambda: {"transport_security_type": [b"local"]},
+        peer=lambda: "unix:",
+        invocation_metadata=tuple,
+        time_remaining=lambda: None,
+    )
     on_socket = ControlOnSocket(cast("Node", SimpleNamespace(manager_server=manager.role)))
     news = on_socket.Watch(api.WatchRequest(tables=[api.TABLE_SERVICE]), context)
     assert (await anext(news)).current
@@ -319,8 +335,7 @@ async def test_worker_cannot_call_user_or_manager_methods(manager: OneManager, a
         assert "\n" not in said
         code, _ = await refused(ManagersStub(channel).JoinRaft(api.JoinRaftRequest()))
         assert code is grpc.StatusCode.PERMISSION_DENIED
-        metadata = ((FORWARDED_FOR, "uid 0"),)
-        code, _ = await refused(asks(channel).CreateService(a_service("evil"), metadata=metadata))
+        code, _ = await refused(asks(channel).CreateService(a_service("evil"), metadata=FOR_ROOT))
         assert code is grpc.StatusCode.PERMISSION_DENIED
         # Don't write to the stream. gRPC reports INTERNAL if a write crosses the refusal.
         code, _ = await refused(RaftStub(channel).Stream())  # type: ignore[arg-type]
@@ -394,11 +409,10 @@ async def test_manager_calls_control_api_only_for_a_user(manager: OneManager, as
     async with manager.channel(bundle) as channel:
         code, _ = await refused(asks(channel).CreateService(a_service("web")))
         assert code is grpc.StatusCode.PERMISSION_DENIED
-        metadata = ((FORWARDED_FOR, "uid 1000"),)
-        answer = await asks(channel).CreateService(a_service("web"), metadata=metadata)
+        answer = await asks(channel).CreateService(a_service("web"), metadata=FOR_ROOT)
     row = manager.store.revision_row(answer.service.service.id, 1)
     assert row is not None
-    assert row.who == "uid 1000"
+    assert row.who == "root"
 
 
 async def test_calls_on_one_stream_get_separate_answers(manager: OneManager) -> None:
@@ -438,67 +452,64 @@ async def test_call_stream_accepts_only_unary_control_calls(manager: OneManager)
     assert [codes[n] for n in range(5)] == [invalid, denied, invalid, denied, denied]
 
 
-def admin_request(name: str = "ann", **fields: object) -> api.CreateAdminCertificateRequest:
-    return api.CreateAdminCertificateRequest(
-        request_id=secrets.token_hex(8), csr_pem=create_request().csr_pem, name=name, **fields
+async def test_certificate_with_an_unknown_key_gets_nothing(manager: OneManager) -> None:
+    """The root has signed it and it has an admin's name, but no user has its key."""
+    keys = create_request()
+    forged = issue_user_certificate(
+        manager.root,
+        keys.csr_pem,
+        name="alice",
+        cluster_id=manager.state.cluster_id,
+        now=datetime.now(UTC),
+        lifetime=timedelta(days=1),
     )
+    async with manager.channel(
+        NodeBundle(keys.key_pem, forged, manager.bundle.root_pem)
+    ) as channel:
+        code, said = await refused(ControlStub(channel).ListServices(api.ListServicesRequest()))
+    assert (code, said[:27]) == (grpc.StatusCode.UNAUTHENTICATED, "Your token has been revoked")
+    record = manager.store.audit.all_records()[-1].to_message()
+    assert (record.refused, record.caller.who) == (True, "unknown")
 
 
-async def test_admin_certificate_is_issued_only_to_users(manager: OneManager, asks: Asks) -> None:
-    worker, _ = await manager.join(manager.token("worker"))
-    other, _ = await manager.join(manager.token("manager"), "m2")
-    denied = grpc.StatusCode.PERMISSION_DENIED
-    for_somebody = ((FORWARDED_FOR, "uid 1000"),)
-    async with manager.channel(worker) as channel:
-        ask = asks(channel).CreateAdminCertificate
-        assert (await refused(ask(admin_request())))[0] is denied
-        assert (await refused(ask(admin_request(), metadata=for_somebody)))[0] is denied
-    async with manager.channel(other) as channel:
-        ask = asks(channel).CreateAdminCertificate
-        assert (await refused(ask(admin_request())))[0] is denied
-        assert not noted(manager)
-        request = admin_request(lifetime_ns=3600 * 10**9)
-        answer = await ask(request, metadata=for_somebody)
-        again = await ask(request, metadata=for_somebody)
-    assert validity_of(again.certificate_pem) == validity_of(answer.certificate_pem)
-    start, end = validity_of(answer.certificate_pem)
-    assert end - start == timedelta(hours=2)  # All certificates are backdated by one hour.
-    identity = identity_of(answer.certificate_pem)
-    assert (identity.role, identity.name, identity.node_id) == (Role.USER, "ann", "")
-    assert answer.manager_addresses == [manager.addresses.node_address]
-    assert answer.root_certificate_pem == manager.root.certificate_pem
-    (row,) = noted(manager)
-    assert (row.name, row.who) == ("ann", "uid 1000")
-    assert row.id == key_id_of_request(request.csr_pem)
-    assert row.expires_at_ns - row.issued_at_ns == 3600 * 10**9
+async def test_only_an_admin_may_act_as_somebody_else(manager: OneManager) -> None:
+    async def ask(bundle: NodeBundle | None, visitor: Visitor) -> list[int]:
+        """Return the status codes of ListUsers, as a call of its own and inside `Calls`."""
+        assert bundle is not None
+        metadata = ((ACTS_AS, visitor.to_header()), *FOR_ROOT)
+        async with manager.channel(bundle) as channel:
+            call = ControlStub(channel).ListUsers(api.ListUsersRequest(), metadata=metadata)
+            stream = ControlStub(channel).Calls(metadata=metadata)
+            inner = api.Call(method="/swarm.api.v1.Control/ListUsers", forwarded_for=FOR_ROOT[0][1])
+            await stream.write(api.CallBatch(calls=[inner]))
+            return [(await call.code()).value[0], (await stream.read()).answers[0].code]
+
+    viewer = await manager.add_user("victor", api.USER_ROLE_VIEWER)
+    denied, unknown = grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED
+    for bundle, visitor, code in (
+        (manager.alice, Visitor(name="alice"), grpc.StatusCode.OK),
+        (manager.alice, Visitor(name="victor"), denied),
+        (manager.alice, Visitor(name="stranger"), denied),
+        (manager.alice, Visitor(token_id="nosuch"), unknown),
+        (manager.alice, Visitor(), denied),
+        (viewer, Visitor(name="alice"), denied),
+    ):
+        assert await ask(bundle, visitor) == [code.value[0]] * 2, visitor
 
 
-async def test_invalid_admin_certificate_request_is_rejected(
-    manager: OneManager, asks: Asks
-) -> None:
-    async with manager.admin() as channel:
-        ask = asks(channel).CreateAdminCertificate
-        for request, words in (
-            (admin_request(name=""), "Invalid administrator name ''"),
-            (admin_request(name="ann\nbob"), "Invalid administrator name"),
-            (admin_request(name="a" * 65), "1 to 64 letters"),
-            (admin_request(lifetime_ns=1), "at least 1h"),
-            (admin_request(lifetime_ns=-5), "at least 1h"),
-            (api.CreateAdminCertificateRequest(name="ann"), "not a certificate request"),
-        ):
-            code, said = await refused(ask(request))
-            assert code is grpc.StatusCode.INVALID_ARGUMENT
-            assert words in said
-            assert "\n" not in said
-        code, said = await refused(DaemonStub(channel).Init(api.InitRequest()))
-        assert code is grpc.StatusCode.UNIMPLEMENTED, "this manager has no daemon around it"
-    assert not noted(manager)
+async def test_flood_of_refusals_is_counted_in_few_records(manager: OneManager) -> None:
+    def refusals() -> list[int]:
+        records = (stored.to_message() for stored in manager.store.audit.all_records())
+        return [1 + record.more_refusals for record in records if record.refused]
 
-
-def noted(manager: OneManager) -> list[api.AdminCertificate]:
-    cluster = manager.store.cluster()
-    assert cluster is not None
-    return list(cluster.admin_certificates)
+    async with manager.channel(await manager.add_user("victor", api.USER_ROLE_VIEWER)) as channel:
+        ask = ControlStub(channel).ListUsers
+        await asyncio.gather(*(refused(ask(api.ListUsersRequest())) for _ in range(50)))
+    async with asyncio.timeout(WAIT_S):
+        while sum(refusals()) < 50:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    assert sum(refusals()) == 50
+    assert len(refusals()) < 25
 
 
 async def test_removed_node_is_told_of_its_removal(manager: OneManager) -> None:

@@ -13,15 +13,12 @@ from swarm import api
 from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
 from swarm.client.endpoints import (
-    Certificates,
     default_endpoint,
-    find_certificates,
     parse_endpoints,
 )
 from swarm.client.errors import WorkerNodeError
 from swarm.model.rejections import ON_A_WORKER
 from swarm.security.certificates import (
-    ADMIN_LIFETIME,
     KeyPair,
     Role,
     create_request,
@@ -30,6 +27,7 @@ from swarm.security.certificates import (
     issue_user_certificate,
     key_id_of_request,
 )
+from swarm.security.user_tokens import format_token
 from tests.support.waiting import WAIT_S
 
 
@@ -92,8 +90,8 @@ def test_the_users_own_daemon_is_found(tmp_path: Path, monkeypatch) -> None:
     assert default_endpoint(environment).name == f"unix://{own}"
 
 
-def test_network_address_requires_a_certificate(client_of) -> None:
-    with client_of("127.0.0.1:1") as client, pytest.raises(SwarmError, match="set SWARM_CERT_PATH"):
+def test_network_address_requires_a_token(client_of) -> None:
+    with client_of("127.0.0.1:1") as client, pytest.raises(SwarmError, match="set SWARM_TOKEN"):
         list_services(client)
 
 
@@ -124,98 +122,55 @@ def node_listener(request, cluster, sockets: Path, manager_class) -> Iterator[tu
     manager.stop()
 
 
-def admin_folder(
-    folder: Path,
-    root: KeyPair,
-    server_root: KeyPair,
-    now: datetime | None = None,
-    lifetime: timedelta = ADMIN_LIFETIME,
-) -> Path:
-    """Write an admin certificate signed by `root`, along with the server's root certificate."""
-    request = create_request()
-    certificate = issue_user_certificate(
+def list_with_token(host: str, root: KeyPair, now: datetime | None = None) -> list[str]:
+    """List the services with a token that `root` has signed, and that lasts a day from `now`."""
+    keys = create_request()
+    certificate_pem = issue_user_certificate(
         root,
-        request.csr_pem,
+        keys.csr_pem,
         name="ann",
         cluster_id="cluster1",
         now=now or datetime.now(UTC),
-        lifetime=lifetime,
+        lifetime=timedelta(days=1),
     )
-    (folder / "ca.pem").write_bytes(server_root.certificate_pem)
-    (folder / "cert.pem").write_bytes(certificate)
-    (folder / "key.pem").write_bytes(request.key_pem)
-    return folder
+    credentials = api.Credentials(
+        key_pem=keys.key_pem,
+        certificate_pem=certificate_pem,
+        root_certificate_pem=root.certificate_pem,
+        manager_addresses=[host],
+    )
+    with Client.from_env({"SWARM_TOKEN": format_token(credentials)}) as client:
+        return list_services(client)
 
 
-def test_an_administrators_certificate(node_listener, tmp_path: Path, cluster) -> None:
-    host, root = node_listener
+def test_token_is_all_that_a_client_needs(node_listener, cluster) -> None:
     cluster.create(spec())
-    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, root, root))})
-    with Client(parse_endpoints([host]), found) as client:
-        assert list_services(client) == ["web"]
+    assert list_with_token(*node_listener) == ["web"]
 
 
-def test_ca_of_another_cluster_gets_a_clear_error(node_listener, tmp_path: Path) -> None:
+def test_token_of_another_cluster_gets_a_clear_error(node_listener) -> None:
     host, _ = node_listener
-    other = create_root("cluster2", now=datetime.now(UTC))
-    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, other))})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
-        list_services(client)
-    assert error.value.message == (
-        f"Cannot connect to swarmd at {host}: {tmp_path}/cert.pem or {tmp_path}/ca.pem belongs to "
-        "another cluster."
-    )
+    with pytest.raises(SwarmError, match="Your token belongs to another cluster"):
+        list_with_token(host, create_root("cluster2", now=datetime.now(UTC)))
 
 
-def test_certificate_of_another_ca_gets_a_clear_error(node_listener, tmp_path: Path) -> None:
-    host, root = node_listener
-    other = create_root("cluster2", now=datetime.now(UTC))
-    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, root))})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
-        list_services(client)
-    assert error.value.message.endswith(
-        "key.pem don't belong together. Copy all three from the same folder."
-    )
-
-
-@pytest.mark.parametrize(
-    ("days", "reason"), [(-3, "expired at"), (3, "Cannot connect to swarmd at")]
-)
-def test_expired_or_future_certificate_gets_clear_error(
-    node_listener, tmp_path: Path, days: int, reason: str
-) -> None:
-    host, root = node_listener
-    day = timedelta(days=1)
-    moment = datetime.now(UTC) + days * day
-    folder = admin_folder(tmp_path, root, root, now=moment, lifetime=day)
-    found = find_certificates({"SWARM_CERT_PATH": str(folder)})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
-        list_services(client)
-    assert f"{tmp_path}/cert.pem" in error.value.message
-    assert reason in error.value.message
+@pytest.mark.parametrize(("days", "reason"), [(-3, "expired at"), (3, "is not valid before")])
+def test_expired_or_future_token_gets_a_clear_error(node_listener, days: int, reason: str) -> None:
+    with pytest.raises(SwarmError, match=f"^Your token {reason}"):
+        list_with_token(*node_listener, datetime.now(UTC) + timedelta(days=days))
 
 
 @pytest.mark.parametrize("node_listener", [timedelta(hours=3)], indirect=True)
-def test_error_names_clock_that_differs_from_the_managers(
-    node_listener, tmp_path: Path, monkeypatch
-) -> None:
+def test_error_names_clock_that_differs_from_the_managers(node_listener, monkeypatch) -> None:
     host, root = node_listener
     theirs = datetime.now(UTC) + timedelta(hours=3)
     monkeypatch.setattr("swarm.security.clocks._server_time", lambda *_: theirs)
-    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, root, root))})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
-        list_services(client)
+    with pytest.raises(SwarmError) as error:
+        list_with_token(host, root)
     assert error.value.message == (
         f"Cannot connect to swarmd at {host}: this machine's clock is 3 hours behind that of "
         f"{host}. Set the right time."
     )
-
-
-def test_missing_certificate_is_reported(tmp_path: Path) -> None:
-    found = find_certificates({"SWARM_CERT_PATH": str(tmp_path)})
-    assert found == Certificates(tmp_path / "ca.pem", tmp_path / "cert.pem", tmp_path / "key.pem")
-    with pytest.raises(SwarmError, match=r"cannot read .*ca\.pem: No such file"):
-        found.read()
 
 
 def test_list_of_100_000_tasks_fits_the_message_limit(client_of, start, cluster) -> None:
@@ -225,7 +180,7 @@ def test_list_of_100_000_tasks_fits_the_message_limit(client_of, start, cluster)
     assert sum(view.ByteSize() for view in nodes) > 65 << 20
 
 
-def test_address_without_a_certificate_is_skipped(client_of, start, cluster) -> None:
+def test_address_without_a_token_is_skipped(client_of, start, cluster) -> None:
     cluster.create(spec())
     manager = start()
     with client_of("127.0.0.1:1", manager.host) as client:
@@ -235,7 +190,7 @@ def test_address_without_a_certificate_is_skipped(client_of, start, cluster) -> 
         list_services(client)
     assert error.value.message.startswith(
         f"Cannot connect to swarmd at 127.0.0.1:1, {manager.host}. "
-        "Connecting to 127.0.0.1:1 needs a certificate."
+        "Connecting to 127.0.0.1:1 needs a token."
     )
 
 

@@ -1,5 +1,6 @@
 """Tests for `swarmctl context` and for how commands choose their managers."""
 
+import io
 import json
 import os
 from pathlib import Path
@@ -8,6 +9,11 @@ import pytest
 
 from swarm import api
 from swarm.client.contexts import find_managers
+from swarm.client.errors import InvalidTokenError
+from swarm.security.user_tokens import format_token
+
+CREDENTIALS = api.Credentials(key_pem=b"key", certificate_pem=b"cert", manager_addresses=["m:1"])
+TOKEN = format_token(CREDENTIALS)
 
 
 @pytest.fixture
@@ -15,7 +21,7 @@ def home(tmp_path: Path, manager, cluster, monkeypatch: pytest.MonkeyPatch) -> P
     """Provide the home folder of a user who has no manager configured."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("SWARM_HOST")
-    monkeypatch.delenv("SWARM_CERT_PATH", raising=False)
+    monkeypatch.delenv("SWARM_TOKEN", raising=False)
     cluster.create(api.ServiceSpec(annotations=api.Annotations(name="web")))
     return tmp_path
 
@@ -59,9 +65,8 @@ def test_contexts_are_listed_and_removed(home, swarmctl) -> None:
     [
         (("default", "--docker", "host=a"), '"default" is a reserved context name'),
         (("../x", "--docker", "host=a"), 'context name "../x" is invalid'),
-        (("eu",), "No manager is given"),
+        (("eu",), "No cluster is given"),
         (("eu", "--docker", "skip-tls-verify=true"), "skip-tls-verify: unrecognized config key"),
-        (("eu", "--docker", "host=a,ca=/nosuch"), "/nosuch: No such file or directory"),
     ],
 )
 def test_invalid_context_is_rejected(home, swarmctl, words, error) -> None:
@@ -69,14 +74,39 @@ def test_invalid_context_is_rejected(home, swarmctl, words, error) -> None:
     assert swarmctl("context", "ls", "-q").out == "default\n"
 
 
-def test_a_context_keeps_its_certificate(home, swarmctl) -> None:
-    names = ("ca", "cert", "key")
-    for name in names:
-        (home / name).write_text(name)
-    files = ",".join(f"{name}={home / name}" for name in names)
-    assert swarmctl("context", "create", "eu", "--docker", f"host=a,{files}").code == 0
-    endpoints, found = find_managers(os.environ, (), "eu", {})
-    assert [endpoint.name for endpoint in endpoints] == ["a:2378"]
-    assert found is not None
-    assert [path.read_text() for path in (found.ca, found.cert, found.key)] == [*names]
-    assert found.key.stat().st_mode & 0o777 == 0o600
+def test_context_keeps_its_token_private(home, swarmctl, monkeypatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO("password"))
+    assert "must begin with SWMUSR-1-" in swarmctl("context", "create", "eu", "--token-stdin").err
+    monkeypatch.setattr("sys.stdin", io.StringIO(f"{TOKEN}\n"))
+    assert swarmctl("context", "create", "eu", "--token-stdin").code == 0
+    endpoints, credentials = find_managers(os.environ, (), "eu")
+    assert ([endpoint.name for endpoint in endpoints], credentials) == (["m:1"], CREDENTIALS)
+    assert (home / ".swarm/contexts/eu/token").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("variables", "hosts", "used"),
+    [
+        ({}, (), "m:1"),
+        ({"SWARM_CONTEXT": "other"}, (), "m:1"),
+        ({"SWARM_HOST": "outside:2"}, (), "outside:2"),
+        ({"SWARM_HOST": "unix:///admin.sock"}, (), "m:1"),
+        ({}, ("unix:///admin.sock",), "unix:///admin.sock"),
+        ({"SWARM_HOST": "unix:///a.sock", "SWARM_TOKEN": "SWMTKN-1-join"}, (), "unix:///a.sock"),
+    ],
+)
+def test_token_names_the_managers_unless_the_user_does(variables, hosts, used) -> None:
+    endpoints, _ = find_managers({"SWARM_TOKEN": TOKEN, **variables}, hosts)
+    assert [endpoint.name for endpoint in endpoints] == [used]
+
+
+def test_each_damage_to_a_token_gives_one_clear_line() -> None:
+    """A change to a bit that means nothing leaves the token valid."""
+    places = range(len("SWMUSR-1-"), len(TOKEN) - 1)
+    damaged = [TOKEN[:at] + ("A" if TOKEN[at] != "A" else "B") + TOKEN[at + 1 :] for at in places]
+    for token in (*damaged, *(TOKEN[:at] for at in places), TOKEN.replace("A", "ä") + "ä"):
+        try:
+            assert find_managers({"SWARM_TOKEN": token})[1] == CREDENTIALS
+        except InvalidTokenError as error:
+            said = error.message
+            assert said.startswith("SWARM_TOKEN: The token is damaged or incomplete. Copy")

@@ -1,6 +1,7 @@
 """Tests that calls which share one stream to the leader don't affect each other."""
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -17,10 +18,12 @@ from swarm.api.v1.control_pb2_grpc import (
     ControlStub,
     add_ControlServicer_to_server,
 )
+from swarm.manager.api.callers import CallContext
 from swarm.manager.api.calls import CallStream, ControlWithCalls
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.errors import Unavailable
+from tests.support.users import ROOT
 from tests.support.waiting import WAIT_S
 
 
@@ -266,14 +269,9 @@ class Follower:
         await asyncio.sleep(timeout_s)
 
     async def ask(self, reference: str = "web") -> object:
-        user = SimpleNamespace(
-            auth_context=lambda: {"transport_security_type": [b"local"]},
-            peer=lambda: "unix:",
-            invocation_metadata=tuple,
-            time_remaining=lambda: 10 * WAIT_S,
-        )
+        context = CallContext(ROOT, deadline=time.monotonic() + 10 * WAIT_S)
         return await self.forwarding.on_leader(
-            cast("Any", user), get(reference), cast("Any", None), "GetService"
+            context, get(reference), cast("Any", None), "GetService"
         )
 
 

@@ -8,6 +8,7 @@ import grpc.aio
 import pytest
 
 from swarm.manager.core.consensus import Timing
+from swarm.manager.core.store import Store
 from swarm.manager.manager import Manager
 
 
@@ -17,7 +18,7 @@ async def test_manager_with_a_recent_message_is_reachable() -> None:
     ticked = asyncio.Event()
     consensus = SimpleNamespace(timing=Timing(heartbeat_ticks=2, election_ticks=3))
     core = SimpleNamespace(
-        raft_id=1, leading=True, reachable_members=lambda: heard, consensus=consensus
+        store=Store(), raft_id=1, leading=True, reachable_members=lambda: heard, consensus=consensus
     )
     heard = frozenset({1, 2, 3})
 

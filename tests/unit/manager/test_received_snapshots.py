@@ -53,7 +53,7 @@ async def test_discarded_snapshot_closes_after_pending_write(
 
     monkeypatch.setattr(SnapshotWriter, "write", write)
     monkeypatch.setattr(SnapshotWriter, "discard", noted)
-    monkeypatch.setattr(raft, "caller_of", caller)
+    monkeypatch.setattr(raft, "peer_of", caller)
     manager = SimpleNamespace(store=Store(), disk=disk, introduce_peer=introduced)
     context = SimpleNamespace(invocation_metadata=lambda: ((RAFT_ID_METADATA, "2"),))
     servicer = RaftApi(cast("Manager", manager))

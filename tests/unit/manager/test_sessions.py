@@ -5,6 +5,7 @@ from typing import Any, cast
 
 import grpc.aio
 
+from swarm.manager.core.store import Store
 from swarm.manager.manager import Manager
 
 
@@ -22,7 +23,7 @@ class NodeId(str):
 
 
 def a_manager() -> Manager:
-    core = SimpleNamespace(raft_id=1, handle_all=lambda *_: [])
+    core = SimpleNamespace(store=Store(), raft_id=1, handle_all=lambda *_: [])
     nothing = cast("Any", None)
     return Manager(cast("Any", core), nothing, "", grpc.aio.insecure_channel, nothing, nothing)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from unittest.mock import ANY
 
 import pytest
 from cryptography import x509
@@ -38,13 +39,15 @@ def node(root: KeyPair, role: Role = Role.MANAGER, **options: timedelta) -> byte
 def admin(root: KeyPair, name: str = "Jane Doe") -> bytes:
     request = certificates.create_request()
     return certificates.issue_user_certificate(
-        root, request.csr_pem, name=name, cluster_id=CLUSTER, now=NOW
+        root, request.csr_pem, name=name, cluster_id=CLUSTER, now=NOW, lifetime=timedelta(days=1)
     )
 
 
 def test_node_certificate_contains_identity_and_role(root: KeyPair) -> None:
     manager, worker = node(root), node(root, Role.WORKER)
-    assert certificates.identity_of(manager) == Identity("node1", Role.MANAGER, CLUSTER, "node1")
+    assert certificates.identity_of(manager) == Identity(
+        "node1", Role.MANAGER, CLUSTER, "node1", ANY
+    )
     assert certificates.identity_of(worker).role is Role.WORKER
     leaf = x509.load_pem_x509_certificate(manager)
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -95,7 +98,7 @@ def test_only_the_key_is_taken_from_a_request(root: KeyPair) -> None:
     issued = certificates.issue_node_certificate(
         root, csr, node_id="node1", cluster_id=CLUSTER, role=Role.WORKER, now=NOW
     )
-    assert certificates.identity_of(issued) == Identity("node1", Role.WORKER, CLUSTER, "node1")
+    assert certificates.identity_of(issued) == Identity("node1", Role.WORKER, CLUSTER, "node1", ANY)
     leaf = x509.load_pem_x509_certificate(issued)
     assert leaf.public_key() == key.public_key()
     assert not leaf.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
@@ -140,12 +143,12 @@ def test_a_node_is_a_manager_or_a_worker(root: KeyPair, role: Role) -> None:
         node(root, role)
 
 
-def test_administrator_is_not_a_node(root: KeyPair) -> None:
+def test_user_is_not_a_node(root: KeyPair) -> None:
     issued = admin(root)
-    assert certificates.identity_of(issued) == Identity("", Role.USER, CLUSTER, "Jane Doe")
+    assert certificates.identity_of(issued) == Identity("", Role.USER, CLUSTER, "Jane Doe", ANY)
     certificates.verify_chain(issued, root.certificate_pem, now=NOW)
     with pytest.raises(SecurityError):
-        certificates.verify_chain(issued, root.certificate_pem, now=NOW, name="swarm-admin")
+        certificates.verify_chain(issued, root.certificate_pem, now=NOW, name="swarm-user")
 
 
 def test_listener_certificate_has_no_identity(

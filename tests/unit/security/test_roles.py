@@ -1,6 +1,7 @@
 """Tests for identifying and authorizing callers."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from unittest.mock import ANY
 
 import pytest
 
@@ -21,13 +22,15 @@ def test_caller_is_identified_by_its_certificate(root: certificates.KeyPair) -> 
     worker = certificates.issue_node_certificate(
         root, csr, node_id="n1", cluster_id="c1", role=Role.WORKER, now=NOW
     )
-    admin = certificates.issue_user_certificate(root, csr, name="jane", cluster_id="c1", now=NOW)
+    admin = certificates.issue_user_certificate(
+        root, csr, name="jane", cluster_id="c1", now=NOW, lifetime=timedelta(days=1)
+    )
     tls = {"transport_security_type": [b"ssl"]}
     assert peer_from_auth_context(tls | {"x509_pem_cert": [worker]}) == Peer(
-        Role.WORKER, "n1", "c1", "node n1"
+        Role.WORKER, "n1", "c1", "node n1", ANY
     )
     assert peer_from_auth_context(tls | {"x509_pem_cert": [admin]}) == Peer(
-        Role.USER, "", "c1", "admin jane"
+        Role.USER, "", "c1", "user jane", ANY
     )
 
 

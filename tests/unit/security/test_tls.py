@@ -5,8 +5,9 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest.mock import ANY
 
 import grpc
 import grpc.aio
@@ -79,13 +80,13 @@ async def refused(asking: Awaitable[bytes]) -> str:
     return str(caught.value.details())
 
 
-async def test_nodes_and_administrators_are_authenticated(
+async def test_nodes_and_users_are_authenticated(
     root: certificates.KeyPair,
 ) -> None:
     server, worker = bundle(root, "m1"), bundle(root, "w1", Role.WORKER)
     request = certificates.create_request()
     admin = certificates.issue_user_certificate(
-        root, request.csr_pem, name="jane", cluster_id="c1", now=NOW
+        root, request.csr_pem, name="jane", cluster_id="c1", now=NOW, lifetime=timedelta(days=1)
     )
     service = Service(root.certificate_pem)
     async with serving(service, tls.node_server_credentials(lambda: server)) as port:
@@ -95,9 +96,9 @@ async def test_nodes_and_administrators_are_authenticated(
         jane = NodeBundle(request.key_pem, admin, root.certificate_pem)
         await ask(tls.manager_channel(target, jane))
     assert service.callers == [
-        Peer(Role.MANAGER, "m2", "c1", "node m2"),
-        Peer(Role.WORKER, "w1", "c1", "node w1"),
-        Peer(Role.USER, "", "c1", "admin jane"),
+        Peer(Role.MANAGER, "m2", "c1", "node m2", ANY),
+        Peer(Role.WORKER, "w1", "c1", "node w1", ANY),
+        Peer(Role.USER, "", "c1", "user jane", ANY),
     ]
 
 

@@ -137,6 +137,7 @@ async def _attack(settings: Settings, managers: list[Daemon]) -> tuple[dict[str,
 
 def _administrator(manager: Daemon) -> KeyPair:
     keys = create_request()
-    request = api.CreateAdminCertificateRequest(csr_pem=keys.csr_pem, name="hostile")
-    answer = manager.control.CreateAdminCertificate(request, timeout=20)
+    spec = api.UserSpec(annotations=api.Annotations(name="hostile"), role=api.USER_ROLE_ADMIN)
+    request = api.CreateUserRequest(spec=spec, token=api.TokenRequest(csr_pem=keys.csr_pem))
+    answer = manager.control.CreateUser(request, timeout=20).credentials
     return KeyPair(answer.certificate_pem, keys.key_pem)

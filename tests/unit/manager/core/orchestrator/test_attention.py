@@ -142,15 +142,14 @@ def test_failed_message_is_repeated_with_backoff(cluster, ops):
     assert not ops.channel.error
 
 
-def test_only_lasting_certificate_without_renewal_expires(cluster, ops):
-    row = api.Cluster()
-    row.CopyFrom(cluster.store.cluster())
-    for name, age, left in [("anna", 80, 10), ("ci", 1, 1), ("ben", 80, 10), ("ben", 0, 90)]:
-        times = {"issued_at_ns": -age * DAY, "expires_at_ns": left * DAY}
-        row.admin_certificates.add(name=name, **{k: cluster.now_ns + v for k, v in times.items()})
-    cluster.propose(lambda draft: draft.replace(row))
+def test_only_lasting_token_without_successor_expires(cluster, ops):
+    row = api.User(id="u", spec=api.UserSpec(annotations=api.Annotations(name="anna")))
+    for name, age, left in [("laptop", 80, 10), ("ci", 1, 1), ("home", 80, 10), ("home", 0, 90)]:
+        issued, expires = cluster.now_ns - age * DAY, cluster.now_ns + left * DAY
+        row.tokens.add(id=name, description=name, issued_at_ns=issued, expires_at_ns=expires)
+    cluster.propose(lambda draft: draft.create(row))
     (problem,) = ops.problems()
-    assert "The certificate of anna is valid only until" in problem.text
+    assert "Token laptop of user anna is valid only until" in problem.text
 
 
 def list_sending_times(problems_at) -> list[int]:
