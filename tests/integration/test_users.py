@@ -1,0 +1,55 @@
+"""A user's token works from another machine until it is revoked, and the audit log shows it."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from swarm.cli.main import main
+from tests.support.cluster import Cluster
+
+Swarmctl = Callable[..., tuple[int, str, str]]
+
+
+@pytest.fixture
+def swarmctl(cluster: Cluster, tmp_path: Path, monkeypatch, capfd) -> Swarmctl:
+    """Return a function that runs swarmctl with only a token, or on a manager's socket."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("SWARM_HOST", raising=False)
+
+    def run(line: str, token: str = "") -> tuple[int, str, str]:
+        monkeypatch.setenv("SWARM_TOKEN", token)
+        code = main([*(() if token else ("-H", cluster.hosts()[0])), *line.split()])
+        return (code, *capfd.readouterr())
+
+    return run
+
+
+def test_token_works_until_it_is_revoked(swarmctl: Swarmctl) -> None:
+    ann = swarmctl("user create ann --role admin")[1].strip()
+    assert swarmctl("whoami", ann)[1].startswith("User:    ann\nRights:  admin\n")
+    assert "Run the command on that machine" in swarmctl("init", ann)[2]
+    bob = swarmctl("user create bob --role viewer --stack shop", ann)[1].strip()
+    laptop = swarmctl("user token create bob --expiry 48h --description laptop", ann)[1].strip()
+    assert swarmctl("user rm ann", bob)[0] == 1
+
+    assert swarmctl("user update bob --role deployer --publish-add 80-89", ann)[0] == 0
+    assert "deployer of shop with ports 80-89" in swarmctl("whoami", bob)[1]
+    assert "has no such entry" in swarmctl("user update bob --publish-rm 80", ann)[2]
+
+    first, _ = swarmctl("user token ls -q bob", ann)[1].split()
+    assert swarmctl(f"user token rm {first}", ann)[0] == 0
+    revoked = "Error response from daemon: Your token has been revoked. Ask an admin for a new one."
+    assert swarmctl("whoami", bob) == (1, "", f"{revoked}\n")
+    assert swarmctl("whoami", laptop)[0] == 0
+    assert laptop[9:40] not in "".join(swarmctl(f"user token rm {laptop}", ann)[1:])
+    assert laptop[9:40] not in "".join(swarmctl(f"user inspect {laptop}", ann)[1:])
+
+    assert swarmctl("user rm bob ann", ann)[0] == 0
+    assert swarmctl("info", ann)[0] == 1
+    rows = map(json.loads, swarmctl("audit --user ann --format json")[1].splitlines())
+    assert [row["Action"] for row in rows][-6:] == [
+        *("user create", "token create", "user update", "token remove"),
+        *("user remove", "user remove"),
+    ]
