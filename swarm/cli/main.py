@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import sys
 from collections.abc import Sequence
 
 import click
@@ -86,6 +87,10 @@ _DOCKER_VERBS = (
 _DOCKER_FLAGS = (
     "--config", "--debug", "-D", "--log-level", "-l", "--tlscacert", "--tlscert", "--tlskey",
 )  # fmt: skip
+_TOKEN_AS_ARGUMENT = (
+    "A user's token is never an argument, because other users could see it. Set SWARM_TOKEN to it. "  # noqa: S105
+    "To revoke a token, use its ID from `swarmctl user token ls`."
+)
 
 
 @click.group(
@@ -168,4 +173,8 @@ def translate_error(error: Exception) -> CliError | None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
+    # Errors quote arguments, and would copy the token into a CI job's log.
+    if any(word.startswith("SWMUSR-") for word in (sys.argv if argv is None else argv)):
+        click.echo(_TOKEN_AS_ARGUMENT, err=True)
+        return EXIT_USAGE
     return run(cli, argv, translate=translate_error)

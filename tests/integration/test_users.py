@@ -43,7 +43,6 @@ def test_token_works_until_it_is_revoked(swarmctl: Swarmctl) -> None:
     revoked = "Error response from daemon: Your token has been revoked. Ask an admin for a new one."
     assert swarmctl("whoami", bob) == (1, "", f"{revoked}\n")
     assert swarmctl("whoami", laptop)[0] == 0
-    assert laptop[9:40] not in "".join(swarmctl(f"user token rm {laptop}", ann)[1:])
     assert laptop[9:40] not in "".join(swarmctl(f"user inspect {laptop}", ann)[1:])
 
     assert swarmctl("user rm bob ann", ann)[0] == 0

@@ -20,12 +20,14 @@ from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_L
 from swarm.model.modes import replicas_in
 from swarm.model.units import blank_unprintable
 from swarm.model.users import describe_rights
+from swarm.security.redaction import redact_tokens
 
 # The action of any other method is made of its name, so "DeployStack" becomes "stack deploy".
 _ACTION_BY_METHOD = {
     "Attach": "attach",
     "Backup": "cluster backup",
     "EndCanaries": "promote or abort",
+    "GetCaller": "whoami",
     "JoinCluster": "join",
     "JoinTokens": "join-token",
     "ListProcesses": "top",
@@ -112,7 +114,7 @@ def may_read(user: api.User, record: api.AuditRecord) -> bool:
 
 
 def _new_record(caller: api.Caller, stacks: Iterable[str], details: str) -> api.AuditRecord:
-    data = blank_unprintable(details[: AUDIT_DETAILS_BYTES_MAX + 1]).encode()
+    data = blank_unprintable(redact_tokens(details)[: AUDIT_DETAILS_BYTES_MAX + 1]).encode()
     if len(data) > AUDIT_DETAILS_BYTES_MAX:
         data = data[: AUDIT_DETAILS_BYTES_MAX - 4] + b" ..."
     names = sorted({stack[:NAME_LENGTH_MAX] for stack in stacks if stack})

@@ -9,6 +9,7 @@ from tests.support.daemons import Daemon, Daemons, leader_of
 from tests.support.waiting import WAIT_S, until
 
 MARKER = "hunter2"
+PASSPHRASE = "correct horse battery"
 CHANGES = 200
 
 
@@ -60,11 +61,11 @@ def test_changes_have_one_record_although_leaders_die(daemons: Daemons) -> None:
     assert token[-40:] not in logs
 
     with connect(*managers) as client:
-        pieces = [piece.data for piece in client.cluster.backup("correct horse battery")]
+        pieces = [piece.data for piece in client.cluster.backup(PASSPHRASE)]
     for one in managers:
         one.stop_hard()
     with connect(restored := daemons.new().start()) as client:
-        requests = [api.RestoreRequest(passphrase="correct horse battery")]
+        requests = [api.RestoreRequest(settings=api.RestoreSettings(passphrase=PASSPHRASE))]
         client.daemon.restore(iter([*requests, *(api.RestoreRequest(data=d) for d in pieces)]))
     *same, backup = until(lambda: records_of(restored))
     assert (same, backup.action) == (records, "cluster backup")
