@@ -11,6 +11,11 @@ from swarm import api
 from swarm.model.networks import HOST, predefined_network_of
 
 KINDS = ("privileged", "devices", "host-network", "host-pid", "host-ipc")
+# Every container has these capabilities, as in Docker.
+DEFAULT_CAPABILITIES = (
+    "CHOWN", "DAC_OVERRIDE", "FSETID", "FOWNER", "MKNOD", "NET_RAW", "SETGID", "SETUID",
+    "SETFCAP", "SETPCAP", "NET_BIND_SERVICE", "SYS_CHROOT", "KILL", "AUDIT_WRITE",
+)  # fmt: skip
 ALLOW_HELP = f"Allow host access: {', '.join(KINDS)} or all"
 # "privileged" implies "host-pid" and "host-ipc", because a privileged container can enter those
 # namespaces anyway.

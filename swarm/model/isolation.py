@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.model.networks import HOST
 from swarm.model.reference import DEMO_NAME, is_demo
-from swarm.model.runtimes import DEMO_RUNTIME
+from swarm.model.runtimes import DEMO_RUNTIME, PROCESS_RUNTIME
 from swarm.model.security_options import format_security_options
 
 
@@ -63,3 +63,8 @@ def _restricts(security_option: str) -> bool:
 def runs_only_demo(node: api.Node) -> bool:
     """Return True if the node has no container runtime, and so runs only the demo image."""
     return node.description.engine.runtime == DEMO_RUNTIME
+
+
+def confines_nothing(node: api.Node) -> bool:
+    """Return True if the node runs its tasks' commands directly on the machine."""
+    return node.description.engine.runtime == PROCESS_RUNTIME

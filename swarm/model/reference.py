@@ -121,6 +121,14 @@ def image_key(text: str) -> str:
         return text
 
 
+def scope_build_digest(digest: str, name: str) -> str:
+    """Return the form in which a deployer's build digest is stored. It counts only for this name.
+
+    The tag doesn't matter. A digest that has a scope already gets the new one.
+    """
+    return f"{name.rpartition(':')[0]} {digest.rpartition(' ')[2]}"
+
+
 def is_demo(reference: str) -> bool:
     """Return True if `reference` refers to the demo image, with any tag or digest."""
     name = reference.partition("@")[0].removeprefix("docker.io/")

@@ -30,7 +30,7 @@ CONTAINER_NAME_LABEL = "swarm.container-name"
 # On a one-off container from `compose run`, this label names the service that it is based on.
 ONE_OFF_OF_LABEL = "swarm.one-off-of"
 # Docker Compose puts this label on a project's containers.
-_PROJECT_LABEL = "com.docker.compose.project"
+PROJECT_LABEL = "com.docker.compose.project"
 _INTERNAL_LABEL_PREFIXES = ("com.docker.stack.", "com.docker.compose.", RUN_LABEL, COMPOSE_LABEL)
 # The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"
@@ -41,9 +41,18 @@ def stack_of(labels: Mapping[str, str]) -> str:
     return labels.get(STACK_LABEL, "")
 
 
+def stack_of_name(name: str) -> str:
+    """Return the part before the first underscore, or "" if the name has none."""
+    stack, underscore, _ = name.partition("_")
+    return stack if underscore else ""
+
+
 def project_of(spec: api.ServiceSpec) -> str:
     """Return the stack of a service, or the project of a container that Docker Compose created."""
-    project = spec.task.container.labels.get(_PROJECT_LABEL, "")
+    project = spec.task.container.labels.get(PROJECT_LABEL, "")
+    if spec.confined:
+        # A deployer's service must not share its DNS names with the services that have no stack.
+        project = stack_of_name(spec.annotations.name)
     # A label can be very long, and every node gets the result.
     return (stack_of(spec.annotations.labels) or project)[:NAME_LENGTH_MAX]
 

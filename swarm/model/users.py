@@ -2,8 +2,37 @@
 
 from __future__ import annotations
 
+import re
+from functools import cache
+
 from swarm import api
 from swarm.model.times import fixed_nano
+
+# The action of any other method is made of its name, so "DeployStack" becomes "stack deploy".
+_ACTION_BY_METHOD = {
+    "Attach": "attach",
+    "Backup": "cluster backup",
+    "EndCanaries": "promote or abort",
+    "GetCaller": "whoami",
+    "JoinCluster": "join",
+    "JoinTokens": "join-token",
+    "ListProcesses": "top",
+    "Plan": "plan",
+    "ReadFiles": "cp",
+    "ReadRoot": "export",
+    "ServiceHistory": "service history",
+    "ServiceLogs": "service logs",
+    "StackHistory": "stack history",
+    "UnlockKey": "unlock-key",
+    "WriteFiles": "cp",
+}
+
+
+@cache
+def action_of(method: str) -> str:
+    """Return the words of the command that calls a method of the control API."""
+    verb, *noun = re.findall("[A-Z][a-z]*", method) or [""]
+    return _ACTION_BY_METHOD.get(method) or " ".join((*noun, verb)).lower()
 
 
 def role_name(role: api.UserRole.ValueType) -> str:

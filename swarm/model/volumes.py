@@ -14,6 +14,7 @@ _NOT_ON_DISK = re.compile(
     r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
     r"|proc|sysfs|dev(tmpfs|pts)|cgroup2?|debugfs|tracefs|bpf|mqueue|hugetlbfs"
 )
+VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 # A mount's `tmpfs_options` go to the kernel, so only these are allowed.
 _TMPFS_OPTION = re.compile(r"(no)?exec|[ug]id=(0|[1-9][0-9]{0,9})")

@@ -314,6 +314,7 @@ class IngressService(_message.Message):
     STACK_FIELD_NUMBER: _builtins.int
     CREATED_AT_NS_FIELD_NUMBER: _builtins.int
     FIRST_HOSTNAME_FIELD_NUMBER: _builtins.int
+    CONFINED_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     each_task: _builtins.bool
@@ -323,6 +324,8 @@ class IngressService(_message.Message):
     created_at_ns: _builtins.int
     first_hostname: _builtins.str
     """The hostname of the service's first replica, if only the slot makes its hostnames differ."""
+    confined: _builtins.bool
+    """See ServiceSpec.confined."""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
         """The ingress ports. If both ports and names are empty, the service is no longer reachable."""
@@ -350,10 +353,11 @@ class IngressService(_message.Message):
         stack: _builtins.str = ...,
         created_at_ns: _builtins.int = ...,
         first_hostname: _builtins.str = ...,
+        confined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "confined", b"confined", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

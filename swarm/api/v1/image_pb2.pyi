@@ -797,6 +797,7 @@ class BuildSettings(_message.Message):
     PLATFORM_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
+    CONFINED_USER_ID_FIELD_NUMBER: _builtins.int
     dockerfile: _builtins.str
     """The Dockerfile's path within the build context. Default: "Dockerfile"."""
     target: _builtins.str
@@ -805,6 +806,10 @@ class BuildSettings(_message.Message):
     """Pull the base images from their registries, even if the cluster or the builder has them."""
     platform: _builtins.str
     """The platform to build for, such as "linux/arm64". Default: that of the node that builds."""
+    confined_user_id: _builtins.str
+    """For a deployer without host access, the manager sets this to the user's id. The build then has
+    that user's own cache, and is refused by a builder that can't confine it.
+    """
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -837,10 +842,11 @@ class BuildSettings(_message.Message):
         platform: _builtins.str = ...,
         secrets: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        confined_user_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "dockerfile", b"dockerfile", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "platform", b"platform", "pull", b"pull", "registry_auths", b"registry_auths", "secrets", b"secrets", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "confined_user_id", b"confined_user_id", "dockerfile", b"dockerfile", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "platform", b"platform", "pull", b"pull", "registry_auths", b"registry_auths", "secrets", b"secrets", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1231,12 +1231,17 @@ class ServiceSpec(_message.Message):
     REMOVE_AFTER_NS_FIELD_NUMBER: _builtins.int
     UNSTARTED_FIELD_NUMBER: _builtins.int
     EXPLICIT_DEFAULTS_FIELD_NUMBER: _builtins.int
+    CONFINED_FIELD_NUMBER: _builtins.int
     remove_after_ns: _builtins.int
     """If set, the service is removed this long after its last task ends. It allows at most one
     replica.
     """
     unstarted: _builtins.bool
     """The service's task is placed and prepared, but not started, as after `docker create`."""
+    confined: _builtins.bool
+    """Set once a deployer without host access has written the spec. Its tasks then run only in
+    containers, and its DNS names yield to those of other services. No update clears this field.
+    """
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     @_builtins.property
@@ -1288,10 +1293,11 @@ class ServiceSpec(_message.Message):
         remove_after_ns: _builtins.int | None = ...,
         unstarted: _builtins.bool = ...,
         explicit_defaults: _abc.Iterable[_builtins.str] | None = ...,
+        confined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "depends_on", b"depends_on", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "confined", b"confined", "depends_on", b"depends_on", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remove_after_ns: _TypeAlias = _typing.Literal["remove_after_ns"]  # noqa: Y015
     _WhichOneofArgType__remove_after_ns: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns"]  # noqa: Y015

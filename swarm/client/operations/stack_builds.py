@@ -21,7 +21,7 @@ from swarm.client.operations.builds import (
 )
 from swarm.client.operations.images import find_image
 from swarm.compose.stack import Build, Stack
-from swarm.model.reference import InvalidReference, parse
+from swarm.model.reference import InvalidReference, parse, scope_build_digest
 
 # A plan uses this id for an image that isn't built yet.
 UNBUILT_ID = f"sha256:{'0' * 64}"
@@ -247,7 +247,8 @@ class _Images:
     def _digest_inputs(self, job: _Job) -> set[str]:
         """Return the digests under which an image with the job's inputs may be stored."""
         contexts = (job.context.named_files, job.context.all_files)
-        return {self._digest_build(job, context) for context in contexts}
+        digests = {self._digest_build(job, context) for context in contexts}
+        return digests | {scope_build_digest(digest, job.names[0]) for digest in digests}
 
     def _digest_build(self, job: _Job, context_digest: str) -> str:
         # An image that has its base's name would otherwise change its own inputs.

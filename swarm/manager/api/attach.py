@@ -11,6 +11,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.attach import AttachBroker
+from swarm.manager.core import rights
 from swarm.manager.core.validate import FailedPrecondition, InvalidRequest, resolve
 from swarm.model.tasks import is_desired_running, is_terminal
 
@@ -36,6 +37,9 @@ class AttachMethods(ControlRequests):
             raise InvalidRequest("no command given")
         reference = start.reference
         task_id = start.reference = (await self._wait_for(lambda: self._placed_task(reference))).id
+        # A service's task may be older or newer than the spec that was checked for this call.
+        user = rights.user_of(self.store, context.caller)
+        rights.check_call(self.store, user, "Attach", api.AttachInput(start=start))
         async with aclosing(self.attached.attach_task(start, request_iterator)) as outputs:
             opening = asyncio.ensure_future(anext(outputs, None))
             silent = asyncio.create_task(self._wait_for_silent_end(task_id))
@@ -64,13 +68,9 @@ class AttachMethods(ControlRequests):
         Raise InvalidRequest if the reference is unknown or the service has several tasks.
         """
         store = self.store
-        try:
-            service = resolve.service(store, reference)
-        except InvalidRequest as no_service:
-            try:
-                return resolve.task(store, reference)
-            except InvalidRequest:
-                raise no_service from None
+        service = resolve.service_or_task(store, reference)
+        if isinstance(service, api.Task):
+            return service
         tasks = sorted(store.tasks_of_service(service.id), key=lambda t: t.meta.created_at_ns)
         if sum(is_desired_running(task) and not task.stranded_id for task in tasks) > 1:
             raise FailedPrecondition(

@@ -64,7 +64,8 @@ class GuardedControl:
     async def _answer_once(self, name: str, request: Any, context: Context) -> Any:
         async with self._admit_call(name, context) as call:
             method = getattr(self._control, name)
-            return call.hide_fields(await method(await call.check_input(request), call.context))
+            answer = await method(await call.check_input(request), call.context)
+            return await call.hide_fields(answer)
 
     async def _answer_stream(
         self, name: str, request: Any, context: Context
@@ -75,7 +76,7 @@ class GuardedControl:
                 answers = stream_until(call.watch_rights, answers)
             async with aclosing(answers):
                 async for answer in answers:
-                    yield call.hide_fields(answer)
+                    yield await call.hide_fields(answer)
 
     @asynccontextmanager
     async def _admit_call(
@@ -153,11 +154,16 @@ class _Call:
             await self._control.append_record(record, context)
         return request
 
-    def hide_fields(self, answer: Message) -> Message:
+    async def hide_fields(self, answer: Message) -> Message:
         # An admin who has removed their own token must still get the answer.
         is_stream = self._name in STREAMED_METHODS
         user = self._first_user if self._first_user and not is_stream else self.confirm_user()
-        return rights.hide_fields(self._control.store, user, answer)
+        if rights.is_admin(user):
+            return answer
+        shown = type(answer)()
+        for _ in rights.copy_visible(self._control.store, user, answer, shown):
+            await asyncio.sleep(0)
+        return shown
 
     async def watch_rights(self) -> None:
         """Raise an error as soon as the caller's rights are gone, have changed, or are in doubt."""

@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import images, registry
+from swarm.manager.core.validate import InvalidRequest, images, registry
 from swarm.manager.core.validate.images import Removal
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes, Upload
@@ -198,12 +198,15 @@ class ImageMethods(ControlRequests):
         self, requests: AsyncIterator[api.BuildImageRequest]
     ) -> AsyncIterator[api.BuildImageRequest]:
         """Forward the build requests, adding the digests of base images stored in the cluster."""
+        first = await anext(requests, api.BuildImageRequest())
+        if not first.HasField("settings"):
+            raise InvalidRequest("The first message of a build must have its settings.")
+        found = [(name, images.find(self.store, name)) for name in first.settings.bases]
+        first.settings.bases[:] = [
+            f"{name}={image.id if image is not None else ''}" for name, image in found
+        ]
+        yield first
         async for request in requests:
-            if request.HasField("settings"):
-                found = [(name, images.find(self.store, name)) for name in request.settings.bases]
-                request.settings.bases[:] = [
-                    f"{name}={image.id if image is not None else ''}" for name, image in found
-                ]
             yield request
 
     async def register_former(self, found: Sequence[api.Image], context: CallContext) -> None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
+from swarm.manager.core import rights
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.rehearsals import Rehearsals
@@ -18,9 +19,11 @@ class PlanMethods(ControlRequests):
 
     async def Plan(self, request: api.PlanRequest, context: CallContext) -> api.PlanResponse:
         await self.read(context)
-        ids = self.rehearsals.ids
+        ids, user = self.rehearsals.ids, rights.user_of(self.store, context.caller)
         return await self.rehearsals.run_on_copy(
-            lambda store, is_awaited: plan(store, request.changes, ids, time.time_ns(), is_awaited)
+            lambda store, is_awaited: plan(
+                store, request.changes, ids, time.time_ns(), is_awaited, user
+            )
         )
 
     async def Explain(

@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar, cast
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import Forwarding, Request, Response
-from swarm.manager.core import requests
+from swarm.manager.core import requests, rights
 from swarm.manager.core.store import Ids, Store, redacted
 from swarm.manager.core.store.kinds import Row, StoreObject
 from swarm.manager.core.validate import objects, resolve
@@ -66,6 +66,10 @@ class ControlRequests:
                 transaction = attempts.send(await self.manager.propose(transaction))
         except StopIteration as done:
             return cast("api.Result", done.value)
+
+    def check_dry_run(self, caller: api.Caller, transaction: api.Transaction) -> None:
+        """Raise Refused if `commit` would refuse this transaction."""
+        rights.check_transaction(self.store, rights.user_of(self.store, caller), transaction)
 
     def is_done(self, request_id: str) -> bool:
         """Return True if an earlier attempt of this request has already succeeded."""

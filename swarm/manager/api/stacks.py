@@ -26,7 +26,8 @@ class StackMethods(ControlRequests):
         if request.plan:
             await self.read(context)
             store, ids = self.store, RequestIds(request.request_id)
-            _, changes = stack.deploy(store, request, ids, "")
+            transaction, changes = stack.deploy(store, request, ids, "")
+            self.check_dry_run(context.caller, transaction)
             return api.DeployStackResponse(changes=changes)
         return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
 

@@ -140,25 +140,11 @@ class TaskMethods(ControlRequests):
         return store.tasks()
 
     def _select_tasks(self, references: Iterable[str]) -> _Selection:
-        """Resolve service and task references. Raise InvalidRequest for an unknown one.
-
-        Each service and task appears once, however many references name it.
-        """
-        store = self.store
-        service_ids: dict[str, None] = {}
-        task_ids: dict[str, None] = {}
-        for reference in dict.fromkeys(references):
-            try:
-                service_ids[resolve.service(store, reference).id] = None
-            except InvalidRequest as no_service:
-                try:
-                    # A name can match two tasks while one is replacing the other.
-                    named = resolve.tasks_named(store, reference)
-                    tasks = named or [resolve.task(store, reference)]
-                except InvalidRequest:
-                    raise no_service from None
-                task_ids |= dict.fromkeys(task.id for task in tasks)
-        return _Selection(store, service_ids, task_ids)
+        """Resolve service and task references. Raise InvalidRequest for an unknown one."""
+        rows = resolve.services_or_tasks(self.store, references)
+        service_ids = [row.id for row in rows if isinstance(row, api.Service)]
+        task_ids = [row.id for row in rows if isinstance(row, api.Task)]
+        return _Selection(self.store, service_ids, task_ids)
 
     def _nodes_up(self, tasks: Iterable[api.Task]) -> set[str]:
         return {task.node_id for task in tasks if self.manager.core.is_up(task.node_id)}

@@ -87,6 +87,7 @@ class TransferMethods(ControlRequests):
             build = await self._prepare_builder(request)
             if request.dry_run:
                 planned = build(self.store, request, key)
+                self.check_dry_run(caller, objects.create(planned, caller.who))
                 return api.CreateTransferResponse(transfer=_view_of(self.store, planned))
             await self.commit(
                 caller,

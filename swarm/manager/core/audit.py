@@ -5,44 +5,25 @@ A record names objects and fields. It quotes no value that could be a secret.
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cache
 from typing import Any
 
 from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.rights import is_admin, stacks_named_by
-from swarm.manager.core.rights.ownership import RowChange, owns_stack, row_changes, stack_of_row
+from swarm.manager.core.rights.ownership import RowChange, owns_stack, row_changes, stacks_of_change
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
 from swarm.model.modes import replicas_in
 from swarm.model.units import blank_unprintable
-from swarm.model.users import describe_rights
+from swarm.model.users import action_of, describe_rights
 from swarm.security.redaction import redact_tokens
 
-# The action of any other method is made of its name, so "DeployStack" becomes "stack deploy".
-_ACTION_BY_METHOD = {
-    "Attach": "attach",
-    "Backup": "cluster backup",
-    "EndCanaries": "promote or abort",
-    "GetCaller": "whoami",
-    "JoinCluster": "join",
-    "JoinTokens": "join-token",
-    "ListProcesses": "top",
-    "Plan": "plan",
-    "ReadFiles": "cp",
-    "ReadRoot": "export",
-    "ServiceHistory": "service history",
-    "ServiceLogs": "service logs",
-    "StackHistory": "stack history",
-    "UnlockKey": "unlock-key",
-    "WriteFiles": "cp",
-}
 # The parts of these fields are named one by one.
 _OPENED_FIELDS = frozenset({"spec", "annotations", "task", "container", "secrets", "registry"})
-_UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults"})
+_UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults", "confined"})
 _SHORT_DIGEST_LENGTH = len("sha256:") + 12
 
 
@@ -52,7 +33,7 @@ def describe_transaction(
     """Return the record of a transaction that hasn't been applied to `view` yet."""
     changes = list(row_changes(view, transaction))
     new_specs = {new.id: new.spec for _, new in changes if isinstance(new, api.ServiceRevision)}
-    stacks = (stack_of_row(view, row) for change in changes for row in change if row is not None)
+    stacks = (stack for change in changes for stack in stacks_of_change(view, change))
     parts = (_describe_change(view, change, new_specs) for change in changes)
     return _new_record(caller, stacks, _join_parts(parts) or "nothing changed")
 
@@ -88,7 +69,7 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
             details = "shown"
         case _:
             return None
-    record = _new_record(caller, stacks_named_by(view, caller.method, request), details)
+    record = _new_record(caller, stacks_named_by(view, request), details)
     record.action = action or record.action
     return record
 
@@ -97,7 +78,7 @@ def describe_refusal(
     view: View, caller: api.Caller, request: Message | None, reason: str
 ) -> api.AuditRecord:
     """Return the record of a refused call. `request` is None if it hasn't been read."""
-    stacks = stacks_named_by(view, caller.method, request) if request is not None else ()
+    stacks = stacks_named_by(view, request) if request is not None else ()
     # The remedy in the later sentences would only lengthen the log.
     record = _new_record(caller, stacks, reason.partition(". ")[0])
     record.refused = True
@@ -124,13 +105,6 @@ def _new_record(caller: api.Caller, stacks: Iterable[str], details: str) -> api.
         stacks=names if len(names) <= AUDIT_STACKS_MAX else (),
         details=data.decode(errors="ignore"),
     )
-
-
-@cache
-def action_of(method: str) -> str:
-    """Return the words of the command that calls a method of the control API."""
-    verb, *noun = re.findall("[A-Z][a-z]*", method) or [""]
-    return _ACTION_BY_METHOD.get(method) or " ".join((*noun, verb)).lower()
 
 
 def _join_parts(parts: Iterable[str]) -> str:

@@ -164,7 +164,14 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 
 # Docker has no equivalent of these fields, so the codec neither writes nor reads them.
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
-    api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns", "unstarted", "explicit_defaults"),
+    api.ServiceSpec: (
+        "depends_on",
+        "aliases",
+        "remove_after_ns",
+        "unstarted",
+        "explicit_defaults",
+        "confined",
+    ),
     api.ContainerSpec: ("attach_first", "health_is_advisory"),
     api.NetworkReference: (
         "network_name",

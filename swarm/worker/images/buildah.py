@@ -86,6 +86,17 @@ class BuildahBuilder:
         self._cleaning = asyncio.Lock()
         # A killed build leaves its containers in the storage. An earlier agent may have left some.
         self._may_have_containers = True
+        self._builder_by_user_id: dict[str, BuildahBuilder] = {}
+
+    def of_user(self, user_id: str) -> BuildahBuilder:
+        """Return a builder with a storage and a cache that no other user's builds can see."""
+        if user_id not in self._builder_by_user_id:
+            self._builder_by_user_id[user_id] = BuildahBuilder(
+                self.folder / "users" / user_id, self._program, self._connect_build, self._insecure
+            )
+        builder = self._builder_by_user_id[user_id]
+        builder.folder.mkdir(parents=True, exist_ok=True)
+        return builder
 
     def is_usable(self) -> bool:
         programs = ("buildah", self._program, "setpriv", "unshare")
@@ -96,6 +107,8 @@ class BuildahBuilder:
         if self.folder.exists():
             await self._sandbox.remove_leftovers()
             await asyncio.to_thread(remove_tree, self.folder / "builds")
+            for folder in await asyncio.to_thread(list, self.folder.glob("users/*")):
+                await self.of_user(folder.name).remove_leftovers()
 
     async def prune_cache(self, *, every: bool) -> int:
         before = await asyncio.to_thread(tree_bytes, self.folder)
@@ -106,7 +119,8 @@ class BuildahBuilder:
             # Containers left by killed builds keep images in use, so remove them first.
             await self._run_buildah("rm", "--all")
             await self._run_buildah("rmi", "--force", "--prune")
-        await asyncio.to_thread(remove_tree, self.folder / "cache")
+        for name in ("cache", "users"):
+            await asyncio.to_thread(remove_tree, self.folder / name)
         return max(0, before - await asyncio.to_thread(tree_bytes, self.folder))
 
     async def load_base(self, name: str, archive: Path) -> None:

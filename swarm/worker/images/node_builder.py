@@ -10,7 +10,7 @@ from swarm.host.trees import tree_bytes
 from swarm.model.runtimes import needs_containers_message
 from swarm.worker.images.buildah import BuildahBuilder
 from swarm.worker.images.builders import Builder, image_engine
-from swarm.worker.runtime.port import Runtime, RuntimeFailed
+from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
 
 class NodeBuilder:
@@ -23,10 +23,13 @@ class NodeBuilder:
         self._starting = asyncio.Lock()
 
     @asynccontextmanager
-    async def use(self) -> AsyncGenerator[Builder]:
-        """Yield the builder for one build. Raise RuntimeFailed if this node has none."""
+    async def use(self, confined_user_id: str = "") -> AsyncGenerator[Builder]:
+        """Yield the builder for one build. Raise RuntimeFailed if this node has none.
+
+        A confined user's builds share their cache with no other builds.
+        """
         async with self._starting:
-            builder = self._choose_builder()
+            builder = self._choose_builder(confined_user_id)
             self._builds += 1
         try:
             yield builder
@@ -49,14 +52,19 @@ class NodeBuilder:
         """Return the bytes that buildah keeps on the disk."""
         return await asyncio.to_thread(tree_bytes, self._buildah.folder) if self._buildah else 0
 
-    def _choose_builder(self) -> Builder:
+    def _choose_builder(self, confined_user_id: str) -> Builder:
         if engine := image_engine(self._runtime):
+            if confined_user_id:
+                raise RuntimeRefused(
+                    "A deployer can't build on a manager with the runtime docker, because the "
+                    "engine doesn't keep builds apart. Build the image yourself and push it."
+                )
             return engine
         if self._runtime.capabilities.runs_only_demo:
             raise RuntimeFailed(needs_containers_message("build images"))
         if self._buildah is not None and self._buildah.is_usable():
             self._buildah.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            return self._buildah
+            return self._buildah.of_user(confined_user_id) if confined_user_id else self._buildah
         raise RuntimeFailed(
             "This node can't build images. Install buildah, runc and util-linux on it and run "
             "swarmd as root, or use another manager with -H."

@@ -401,10 +401,11 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
     async def Build(
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
     ) -> AsyncIterator[api.ImageProgress]:
-        async with self._guard(context, "ImageNode", "Build"), self._builder.use() as builder:
+        async with self._guard(context, "ImageNode", "Build"):
             first = await anext(aiter(request_iterator), api.BuildImageRequest())
             settings = first.settings
-            async with self._store.scratch_dir() as folder:
+            use_builder = self._builder.use(settings.confined_user_id)
+            async with use_builder as builder, self._store.scratch_dir() as folder:
                 sent = folder / "context.tar"
                 portions = (request.data async for request in request_iterator)
                 async with _drain_on_error(context, request_iterator):

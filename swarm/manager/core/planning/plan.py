@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
+from swarm.manager.core.rights import check_transaction
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View
@@ -36,6 +37,7 @@ from swarm.model.updates import has_canary
 # A plan lists at most this many tasks. The rest are only counted.
 _LISTED_MAX = 5_000
 _WHO = "plan"
+_ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
 
 
 @dataclass(slots=True)
@@ -59,11 +61,13 @@ def plan(
     ids: Ids,
     now_ns: int,
     is_awaited: Callable[[], bool] = lambda: True,
+    user: api.User = _ADMIN,
 ) -> api.PlanResponse:
     """Apply changes to a disposable copy of the store and report their effects.
 
     Work that is already in progress is finished first and isn't reported. Planning stops early if
-    `is_awaited` returns False. Raise InvalidRequest if the real request would be rejected.
+    `is_awaited` returns False. Raise InvalidRequest if the real request would be rejected for
+    `user`.
     """
     index = store.store_version
     for change in changes:
@@ -75,7 +79,7 @@ def plan(
     waited = frozenset(task.id for task in store.tasks_unassigned())
     dry_run.record_placements()
     for change in changes:
-        _apply_change(dry_run, change, ids, objects)
+        _apply_change(dry_run, user, change, ids, objects)
     complete = dry_run.run_until_idle() and complete
     stopped = [task for task in before if not is_active(store.task(task.id) or api.Task())]
     started = list(dry_run.placed.values())
@@ -131,7 +135,9 @@ def _describe_canaries(view: View, objects: _Objects) -> Iterator[str]:
             )
 
 
-def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects: _Objects) -> None:
+def _apply_change(
+    dry_run: DryRun, user: api.User, change: api.PlannedChange, ids: Ids, objects: _Objects
+) -> None:
     store, now_ns = dry_run.store, dry_run.now_ns
     service_id = node_id = ""
     match change.WhichOneof("kind"):
@@ -158,23 +164,23 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
             transaction = volume_choices.choose(store, asked, _WHO)
         case "deploy_stack":
             transaction, parts = stack.deploy(store, change.deploy_stack, ids, _WHO)
-            _change_stack(dry_run, transaction, parts, objects)
+            _change_stack(dry_run, user, transaction, parts, objects)
             return
         case "rollback_stack":
             transaction, answer = stack_rollback.rollback(store, change.rollback_stack, ids, _WHO)
             objects.notes += [f"The rollback restores release {answer.rollback_to}.", *answer.notes]
-            _change_stack(dry_run, transaction, answer.changes, objects)
+            _change_stack(dry_run, user, transaction, answer.changes, objects)
             return
         case "end_canaries":
             transaction, ended = canaries.end(store, change.end_canaries, ids, now_ns, _WHO)
             objects.notes += ended.notes
-            _change_stack(dry_run, transaction, ended.changes, objects)
+            _change_stack(dry_run, user, transaction, ended.changes, objects)
             return
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
     objects.volumes += volume_choices.describe_choices(store, transaction)
-    _commit_or_raise(dry_run, transaction)
+    _commit_or_raise(dry_run, user, transaction)
     found = store.service(service_id)
     if found is not None:
         objects.names[service_id] = found.name
@@ -189,6 +195,7 @@ def _service_warnings(view: View, objects: _Objects) -> list[str]:
 
 def _change_stack(
     dry_run: DryRun,
+    user: api.User,
     transaction: api.Transaction,
     parts: Iterable[api.StackChange],
     objects: _Objects,
@@ -202,11 +209,12 @@ def _change_stack(
             objects.names[part.id] = part.name
         else:
             objects.stack_changes.append(part)
-    _commit_or_raise(dry_run, transaction)
+    _commit_or_raise(dry_run, user, transaction)
 
 
-def _commit_or_raise(dry_run: DryRun, transaction: api.Transaction) -> None:
+def _commit_or_raise(dry_run: DryRun, user: api.User, transaction: api.Transaction) -> None:
     """Apply a transaction to the store copy. Raise InvalidRequest if it is rejected."""
+    check_transaction(dry_run.store, user, transaction)
     if no_room := check_capacity(dry_run.store, transaction):
         raise InvalidRequest(no_room)
     result = dry_run.commit(transaction)

@@ -1,12 +1,15 @@
 """Says which stack an object belongs to, and which stacks are a user's own."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.store import StoreObject, View
-from swarm.manager.core.store.kinds import KIND_BY_TABLE
-from swarm.model.stacks import stack_of
+from swarm.manager.core.store.kinds import KIND_BY_TABLE, by_granted_stack, by_volume_name
+from swarm.manager.core.validate.errors import FailedPrecondition
+from swarm.model.limits import NAME_LENGTH_MAX
+from swarm.model.stacks import project_of, stack_of, stack_of_name
+from swarm.model.volumes import VOLUME_NAME, is_anonymous_name
 
 
 class RowChange(NamedTuple):
@@ -18,39 +21,148 @@ class RowChange(NamedTuple):
 
 def owns_stack(user: api.User, stack: str) -> bool:
     """Return True if the stack is one of the user's. "" is no stack, and belongs to nobody."""
-    return bool(stack) and any(
+    if not stack or "_" in stack:
+        return False
+    return any(
         stack.startswith(own[:-1]) if own.endswith("*") else stack == own
         for own in user.spec.stacks
     )
 
 
-def stack_of_name(name: str) -> str:
-    """Return the part before the first underscore, or "" if the name has none."""
-    stack, underscore, _ = name.partition("_")
-    return stack if underscore else ""
+def users_of_stack(view: View, stack: str) -> Iterator[api.User]:
+    """Yield the users who have this stack, by its name or by a prefix."""
+    prefixes = (f"{stack[:end]}*" for end in range(1, min(len(stack), NAME_LENGTH_MAX) + 1))
+    for key in (stack, *prefixes):
+        yield from view.find(api.User, by_granted_stack, key)
 
 
 def stack_of_annotations(annotations: api.Annotations) -> str:
     return stack_of(annotations.labels) or stack_of_name(annotations.name)
 
 
+def stack_of_service(view: View, service_id: str, revision: int = 0) -> str:
+    """Return the stack that a service is in now. If it was removed, `revision` decides.
+
+    So a service that an admin moves to another stack takes along its tasks and its history.
+    """
+    service = view.service(service_id)
+    spec = view.spec(service_id, revision if service is None else service.revision)
+    return stack_of_annotations(spec.annotations) if spec is not None else ""
+
+
+def stack_of_service_name(view: View, name: str) -> str:
+    """Return the stack of the service with this name, which may not exist."""
+    service = view.service_by_name(name)
+    return stack_of_name(name) if service is None else stack_of_service(view, service.id)
+
+
+def stack_of_volume(view: View, name: str) -> str:
+    """Return the stack in a volume's name, or that of an anonymous volume's service."""
+    if is_anonymous_name(name):
+        records = view.find(api.VolumeRecord, by_volume_name, name)
+        return _common_stack(stack_of_service(view, row.service_id) for row in records)
+    return stack_of_name(name) if VOLUME_NAME.fullmatch(name) else ""
+
+
+def stack_of_image_name(view: View, name: str) -> str:
+    """Return the stack of a name such as "shop/web:1", or of Compose's "shop-web:latest".
+
+    The name "shop-old-web" belongs to the stack "shop-old" if that is known, and else to "shop".
+    """
+    stack, slash, _ = name.partition("/")
+    if slash:
+        return stack
+    stack = name.partition(":")[0]
+    while stack := stack.rpartition("-")[0]:
+        if view.releases_of(stack) or any(users_of_stack(view, stack)):
+            return stack
+    return ""
+
+
 def stack_of_row(view: View, row: StoreObject) -> str:
     """Return the stack that a row belongs to, or "" if it is only for admins."""
     match row:
         case api.Service():
-            spec = view.spec(row.id, row.revision)
-            return stack_of_annotations(spec.annotations) if spec is not None else ""
+            return stack_of_service(view, row.id, row.revision)
         case api.Task():
-            spec = view.spec(row.service_id, row.revision)
-            return stack_of_annotations(spec.annotations) if spec is not None else ""
+            return stack_of_service(view, row.service_id, row.revision)
+        case api.ServiceRevision() if view.service(row.service_id) is not None:
+            return stack_of_service(view, row.service_id)
         case api.ServiceRevision() | api.Secret() | api.Config() | api.Network():
             return stack_of_annotations(row.spec.annotations)
         case api.Volume() | api.VolumeRecord():
-            return stack_of_name(row.name)
+            return stack_of_volume(view, row.name)
+        case api.Transfer():
+            return _common_stack(stack_of_volume(view, name) for name in row.volumes)
+        case api.Image():
+            return _common_stack(stack_of_image_name(view, name) for name in row.names)
         case api.Release():
             return row.stack
         case _:
             return ""
+
+
+def _common_stack(stacks: Iterable[str]) -> str:
+    distinct = set(stacks)
+    return distinct.pop() if len(distinct) == 1 else ""
+
+
+def stacks_of_change(view: View, change: RowChange) -> Iterator[str]:
+    """Yield the stacks that a change concerns. An image concerns those whose names it changes."""
+    for name in changed_image_names(change):
+        yield stack_of_image_name(view, name)
+    for row in change:
+        if isinstance(row, api.ServiceRevision) and row is change.new:
+            yield stack_of_annotations(row.spec.annotations)
+        elif isinstance(row, api.Transfer):
+            yield from (stack_of_volume(view, name) for name in row.volumes)
+        elif row is not None and not isinstance(row, api.Image):
+            yield stack_of_row(view, row)
+
+
+def changed_image_names(change: RowChange) -> list[str]:
+    """Return the names that an image gains or loses, or that now follow another registry digest."""
+    old, new = (
+        {*row.names, *row.registry_digests.items()} if isinstance(row, api.Image) else set[str]()
+        for row in change
+    )
+    return sorted({key if isinstance(key, str) else key[0] for key in old ^ new})
+
+
+def check_no_nested_stack(view: View, user: api.User) -> None:
+    """Raise InvalidRequest if the user would get the names of an existing stack, like shop_old."""
+    tables = (api.ServiceRevision, api.Secret, api.Config, api.Network) if user.spec.stacks else ()
+    for row in (row for row_type in tables for row in view.rows(row_type)):
+        stack = _labelled_stack(row)
+        if owns_stack(user, outer := stack_of_name(stack)):
+            raise FailedPrecondition(
+                f"User {user.spec.annotations.name} can't have the stack {outer}, because the "
+                f"names in the stack {stack} begin with {outer}_ too. Remove {stack} and its "
+                "volumes, or choose another name."
+            )
+
+
+def check_not_nested(view: View, transaction: api.Transaction) -> None:
+    """Raise InvalidRequest if a row would be in a stack like shop_old, while a user has shop."""
+    for change in transaction.changes:
+        wrapped = change.create if change.HasField("create") else change.replace
+        kind = wrapped.WhichOneof("kind")
+        stack = _labelled_stack(getattr(wrapped, kind)) if kind else ""
+        if (outer := stack_of_name(stack)) and (user := next(users_of_stack(view, outer), None)):
+            raise FailedPrecondition(
+                f"There can't be a stack {stack}, because names that begin with {outer}_ belong to "
+                f"user {user.spec.annotations.name}. Choose a name such as "
+                f"{stack.replace('_', '-')}."
+            )
+
+
+def _labelled_stack(row: StoreObject) -> str:
+    """Return the stack or Compose project that a row's labels name."""
+    if isinstance(row, api.ServiceRevision):
+        return project_of(row.spec)
+    if isinstance(row, api.Secret | api.Config | api.Network):
+        return stack_of(row.spec.annotations.labels)
+    return ""
 
 
 def row_changes(view: View, transaction: api.Transaction) -> Iterator[RowChange]:

@@ -9,7 +9,7 @@ from swarm import api
 from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
 from swarm.model.host_access import missing_access, needed_access
-from swarm.model.isolation import find_container_need, runs_only_demo
+from swarm.model.isolation import confines_nothing, find_container_need, runs_only_demo
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
 from swarm.model.volumes import is_local_volume, writable_sources
 
@@ -51,6 +51,8 @@ class Demand:
     needs_link: bool = False
     # The part of the task that needs a container runtime, such as "commands".
     container_need: str = ""
+    # True if a deployer has written the spec, which then must not run as a plain process.
+    is_confined: bool = False
 
     @property
     def takes_room(self) -> bool:
@@ -62,6 +64,8 @@ class Demand:
         """Return why the node's runtime can't run the task, or "" if it can."""
         if self.container_need and runs_only_demo(node):
             return f"can't run {self.container_need}, because it has no container runtime"
+        if self.is_confined and confines_nothing(node):
+            return "can't run a deployer's task, because its runtime process confines nothing"
         return ""
 
     def network_obstacle(self, node: api.Node) -> str:
@@ -137,6 +141,7 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         networks=tuple(overlay_networks_of(spec.task)),
         publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
         needs_link=not predefined_network_of(spec.task),
+        is_confined=spec.confined,
         container_need=find_container_need(spec.task),
         folders=tuple(writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)),
         volumes=tuple(

@@ -21,7 +21,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model import defaults
 from swarm.model.conditions import find_condition, is_blocked
-from swarm.model.isolation import runs_only_demo
+from swarm.model.isolation import confines_nothing, runs_only_demo
 from swarm.model.networks import addresses_overlap
 from swarm.model.tasks import has_failed
 from swarm.model.units import NS_PER_SECOND
@@ -99,7 +99,9 @@ class NodeInfo:
         self.available = is_available(node)
         self.is_blocked = is_blocked(node)
         self.is_avoided = find_condition(node, api.CONDITION_EFFECT_AVOID) is not None
-        self.is_limited = bool(node.description.data_path.lacks) or runs_only_demo(node)
+        self.is_limited = (
+            bool(node.description.data_path.lacks) or runs_only_demo(node) or confines_nothing(node)
+        )
 
     @property
     def is_overcommitted(self) -> bool:

@@ -186,6 +186,10 @@ def by_token(user: api.User) -> list[str]:
     return [token.id for token in user.tokens]
 
 
+def by_granted_stack(user: api.User) -> list[str]:
+    return list(dict.fromkeys(user.spec.stacks))
+
+
 KINDS: Sequence[Kind[Any]] = (
     Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
     Kind(
@@ -256,7 +260,12 @@ KINDS: Sequence[Kind[Any]] = (
         api.TABLE_TRANSFER,
         indexes=[by_transferred_volume, by_phase, by_involved_node, by_repository],
     ),
-    Kind(api.User, api.TABLE_USER, indexes=[by_token], names=lambda u: [u.spec.annotations.name]),
+    Kind(
+        api.User,
+        api.TABLE_USER,
+        indexes=[by_token, by_granted_stack],
+        names=lambda user: [user.spec.annotations.name],
+    ),
 )
 TABLES = tuple(kind.table for kind in KINDS)
 KIND_BY_TABLE: Mapping[int, Kind[Any]] = {kind.table: kind for kind in KINDS}

@@ -1,6 +1,6 @@
 """Look up objects by id, name or unique id prefix, as Docker does."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from swarm import api
@@ -23,6 +23,25 @@ def service(view: View, reference: str) -> api.Service:
 
 def task(view: View, reference: str) -> api.Task:
     return find_object(view, api.Task, reference)
+
+
+def service_or_task(view: View, reference: str) -> api.Service | api.Task:
+    try:
+        return service(view, reference)
+    except InvalidRequest as no_service:
+        try:
+            return task(view, reference)
+        except InvalidRequest:
+            raise no_service from None
+
+
+def services_or_tasks(view: View, references: Iterable[str]) -> list[api.Service | api.Task]:
+    """Return each service and task once. A name can match a task and its replacement."""
+    found: dict[str, api.Service | api.Task] = {}
+    for reference in dict.fromkeys(references):
+        named = () if view.service_by_name(reference) else tasks_named(view, reference)
+        found |= {row.id: row for row in named or [service_or_task(view, reference)]}
+    return list(found.values())
 
 
 def find_object(view: View, row_type: type[Row], reference: str) -> Row:

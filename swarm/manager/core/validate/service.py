@@ -244,6 +244,7 @@ def normalize_spec(
     images.pin_digest(view, spec.task.container)
     if old_spec is not None:
         keep_entry_order(spec, old_spec)
+        spec.confined |= old_spec.confined
     return spec
 
 

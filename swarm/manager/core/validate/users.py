@@ -3,6 +3,7 @@
 import re
 
 from swarm import api
+from swarm.manager.core.rights.ownership import check_no_nested_stack
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import by_token
 from swarm.manager.core.validate import objects
@@ -47,6 +48,7 @@ def new_token(key_id: str, request: api.TokenRequest, now_ns: int, who: str) -> 
 def create(view: View, spec: api.UserSpec, token: api.Token, ids: Ids) -> api.Transaction:
     """Build the transaction that creates a user with a first token."""
     _check_spec(spec)
+    check_no_nested_stack(view, api.User(spec=spec))
     objects.check_name_free(view, api.User, spec.annotations.name)
     _check_key_unused(view, token)
     if len(view.rows(api.User)) >= USERS_MAX:
@@ -64,6 +66,7 @@ def update(view: View, request: api.UpdateUserRequest, who: str) -> api.Transact
     _check_spec(request.spec)
     changed = copy_with(user)
     changed.spec.CopyFrom(request.spec)
+    check_no_nested_stack(view, changed)
     return objects.replace(changed, who)
 
 

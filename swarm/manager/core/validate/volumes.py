@@ -23,11 +23,10 @@ from swarm.model.messages import copy_with
 from swarm.model.rejections import volume_in_use_message
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
 from swarm.model.transfers import describe_conflict, has_ended, kind_name
-from swarm.model.volumes import is_folder, is_named_volume
+from swarm.model.volumes import VOLUME_NAME, is_folder, is_named_volume
 
 # An unclosed placeholder extends to the end. Otherwise the search would restart at every "{{".
 _PLACEHOLDER = re.compile(r"\{\{.*?(?:\}\}|\Z)", re.DOTALL)
-_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _LOCAL_DRIVER = "local"
 
 # Maps a node id to the tasks and services that use a volume there. The id "" means any node.
@@ -61,7 +60,7 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
 
 
 def check_volume_name(name: str) -> None:
-    if not _NAME.fullmatch(name):
+    if not VOLUME_NAME.fullmatch(name):
         raise InvalidRequest(
             "A volume's name has up to 200 letters, digits, '_', '.' and '-', with a letter or "
             "digit first."

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
+from swarm.model.host_access import DEFAULT_CAPABILITIES
 from swarm.model.volumes import format_tmpfs_options
 from swarm.worker.runtime.mounts import is_in_dev
 from swarm.worker.runtime.oci import seccomp
@@ -22,10 +23,6 @@ CPU_PERIOD_US = 100_000
 # These sysctls let non-root users in a container bind ports below 1024 and use ping.
 DEFAULT_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0"}
 PINGS = {"net.ipv4.ping_group_range": "0 2147483647"}
-DEFAULT_CAPABILITIES = (
-    "CHOWN", "DAC_OVERRIDE", "FSETID", "FOWNER", "MKNOD", "NET_RAW", "SETGID", "SETUID",
-    "SETFCAP", "SETPCAP", "NET_BIND_SERVICE", "SYS_CHROOT", "KILL", "AUDIT_WRITE",
-)  # fmt: skip
 # Each capability's index is its bit number in linux/capability.h.
 ALL_CAPABILITIES = (
     "CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID",
