@@ -23,6 +23,7 @@ from swarm.model.networks import (
 )
 from swarm.model.placeholders import Values, expand_container, placeholder_values
 from swarm.model.reference import is_demo
+from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.runtime.port import (
@@ -59,6 +60,7 @@ class NodeFacts:
     allowed: tuple[str, ...] = ()
     # This says how the node connects its tasks if it has no router.
     fallback: api.NetworkFallback.ValueType = api.NETWORK_FALLBACK_SKIP_DEFAULT
+    runtime: str = ""
 
 
 def task_name(task: api.Task) -> str:
@@ -99,6 +101,10 @@ def _target_of(config: api.PortConfig) -> Port:
 
 def why_forbidden(spec: api.ServiceSpec, node: NodeFacts) -> str:
     """Return an error if the task needs host access that the node doesn't allow, or else ""."""
+    if spec.confined and node.runtime == PROCESS_RUNTIME:
+        return (
+            "This node can't run a deployer's task, because its runtime process confines nothing."
+        )
     missing = missing_access(needed_access(spec.task), node.allowed)
     return missing and f"This node doesn't allow {missing}. Start swarmd with `--allow {missing}`."
 

@@ -248,6 +248,7 @@ class AgentCore:
             self._network.has_router,
             tuple(description.engine.allowed),
             description.data_path.fallback,
+            description.engine.runtime,
         )
         for machine in self._tasks.values():
             machine.node = self._facts

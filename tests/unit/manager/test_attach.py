@@ -11,7 +11,9 @@ import pytest
 from swarm import api
 from swarm.manager.api import attach
 from swarm.manager.api.attach import AttachMethods
+from swarm.manager.api.callers import CallContext
 from swarm.manager.watches import Watches
+from tests.support.users import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator
@@ -49,6 +51,6 @@ async def test_a_task_that_was_rejected_ends_the_call_with_its_reason(
         yield api.AttachInput(start=api.AttachStart(reference="t1"))
 
     async with asyncio.timeout(5):
-        (output,) = [o async for o in methods.Attach(inputs(), cast("Any", None))]
+        (output,) = [o async for o in methods.Attach(inputs(), CallContext(ROOT))]
     assert output.exit.message == "no such image"
     assert broker.given_up

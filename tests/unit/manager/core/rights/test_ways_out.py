@@ -1,0 +1,278 @@
+"""A deployer's transactions stay within the deployer's stacks (docs/reference/rights.md)."""
+
+import pytest
+from google.protobuf.descriptor import Descriptor
+
+from swarm import api
+from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.rights import specs
+from swarm.manager.core.validate import (
+    FailedPrecondition,
+    images,
+    networks,
+    objects,
+    secrets_configs,
+    service,
+    stack,
+    stack_rollback,
+    volumes,
+)
+from swarm.manager.core.validate.errors import Refused
+from swarm.model.stacks import STACK_LABEL
+from tests.support.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
+from tests.support.users import ROOT
+
+
+def container(text: str) -> str:
+    return f"task {{container {{{text}}}}}"
+
+
+def volume(text: str) -> str:
+    return container(f"mounts {{type: MOUNT_TYPE_VOLUME target: '/d' {text}}}")
+
+
+def label(key: str, value: str = "x") -> str:
+    return f"labels {{key: '{key}' value: '{value}'}}"
+
+
+BIND = container("mounts {source: '/' target: '/host'}")
+# These map a part of a spec to words of its refusal.
+NEEDS_HOST_ACCESS = {
+    BIND: "mount the node's folder /",
+    container("mounts {type: 7 source: '/' target: '/host'}"): "folder /",
+    volume("source: 'shop_d' volume_options {key: 'device' value: '/'}"): "driver or options",
+    volume("volume_options {key: 'device' value: '/'}"): "driver or options",
+    volume("source: 'shop_d' volume_driver: 'sshfs'"): "driver or options",
+    container("privileged: true"): "privileged",
+    container("devices {source: '/dev/sda'}"): "devices",
+    container("device_requests {driver: 'nvidia'}"): "GPUs",
+    container("host_pid: true"): "PID",
+    container("host_ipc: true"): "IPC",
+    container("capability_add: 'cap_sys_admin'"): "capability cap_sys_admin",
+    container("capability_add: 'ALL'"): "capability ALL",
+    container("privileges {seccomp_mode: 'unconfined'}"): "option seccomp",
+    container("privileges {seccomp_mode: 'custom' seccomp_profile: '{}'}"): "option seccomp",
+    container("privileges {apparmor_profile: 'unconfined'}"): "option apparmor",
+    container("privileges {selinux_type: 'spc_t'}"): "option label",
+    container("sysctls {key: 'kernel.shmmax' value: '1'}"): "sysctl kernel.shmmax",
+    container("sysctls {key: 'net.ipv4/../../kernel/x' value: '1'}"): "sysctl",
+    container("oom_score_adj: -1"): "oom_score_adj",
+    container("ulimits {name: 'rtprio' soft: 99 hard: 99}"): "ulimit rtprio",
+    "task {log_driver {name: 'syslog'}}": "log driver syslog",
+    "task {networks {network_id: 'host'}}": "network host",
+}
+ALWAYS_REFUSED = {
+    container("secrets {secret_name: 'bank_key'}"): "secret bank_key",
+    container("configs {config_name: 'bank_conf'}"): "config bank_conf",
+    volume("source: 'bank_data'"): "volume bank_data",
+    volume("source: 'data'"): "volume data, which belongs to no stack",
+    volume("source: 'shop_/../bank_data'"): "no stack",
+    volume("source: '{{.Service.Name}}'"): "no stack",
+    volume("source: 'pr-{{\"\"}}_x'"): "no stack",
+    volume(f"source: '{'a' * 64}'"): "no stack",
+    volume(f"volume_{label('com.docker.swarm.service.id')}"): "label com.docker.swarm.service.id",
+    "task {networks {network_id: 'bank_net'}}": "network bank_net",
+    "task {networks {network_id: 'other'}}": "--network-add other ci",
+    "task {networks {network_id: 'proxy' aliases: 'db'}}": "alias db",
+    f"annotations {{{label('Traefik.enable')}}}": "label Traefik.enable",
+    container(label("caddy_0")): "label caddy_0",
+    container(label("swarm.task.address")): "label swarm.task.address",
+    container(label("com.docker.compose.project", "bank")): "stack bank",
+    "endpoint {ports {target_port: 80 published_port: 443}}": "port 443",
+    "depends_on {service_name: 'bank_db'}": "dependency bank_db",
+}
+ALLOWED = [
+    volume("source: 'shop_data{{.Task.Slot}}' volume_driver: 'local'"),
+    volume(""),
+    container("mounts {type: MOUNT_TYPE_TMPFS target: '/t'} secrets {secret_name: 'shop_key'}"),
+    container("capability_add: 'CAP_CHOWN' privileges {no_new_privileges: true}"),
+    container("sysctls {key: 'net.core.somaxconn' value: '1'} oom_score_adj: 5"),
+    "task {networks {network_id: 'none'} log_driver {name: 'local'}}",
+    f"task {{networks {{network_id: 'proxy' aliases: 'web'}}}} annotations {{{label('caddy')}}}",
+    "endpoint {ports {target_port: 80 published_port: 8099} ports {target_port: 81}}",
+    f"annotations {{{label('swarm.backup', 'offsite')} {label('swarm.snapshot.before')}}}",
+]
+
+
+@pytest.fixture
+def cluster() -> StacksWithUsers:
+    return StacksWithUsers()
+
+
+def refusal(cluster: StacksWithUsers, build, caller: api.Caller | None = None) -> str:
+    with pytest.raises(Refused) as raised:
+        cluster.write(caller or cluster.deployer, build)
+    return str(raised.value)
+
+
+def update(cluster: StacksWithUsers, spec: api.ServiceSpec):
+    key = cluster.id_of(spec.annotations.name)
+    return lambda: service.update(cluster.store, key, 0, spec, "")
+
+
+def test_each_way_out_gets_one_refusal_on_every_path(cluster: StacksWithUsers) -> None:
+    store, ids, user = cluster.store, cluster.ids, cluster.user_of(cluster.deployer)
+    for text, words in (NEEDS_HOST_ACCESS | ALWAYS_REFUSED).items():
+        spec, new = spec_of("shop_web", text), spec_of("shop_new", text)
+        request = stack_request("shop", spec)
+        with pytest.raises(Refused) as planned:
+            plan(store, [api.PlannedChange(deploy_stack=request)], ids, 1, user=user)
+        created = refusal(cluster, lambda new=new: service.create(store, new, ids, ""))
+        (message,) = {
+            str(planned.value),
+            created.replace("shop_new", "shop_web"),
+            refusal(cluster, update(cluster, spec)),
+            refusal(cluster, lambda request=request: stack.deploy(store, request, ids, "")[0]),
+        }
+        assert message.startswith("User ci may not ")
+        assert "service shop_web" in message
+        assert words in message
+
+
+def test_host_access_lifts_only_the_rules_about_nodes(cluster: StacksWithUsers) -> None:
+    trusted = cluster.add_user("ops", stacks=["shop"], networks=["proxy"], host_access=True)
+    for text in NEEDS_HOST_ACCESS:
+        cluster.write(trusted, update(cluster, spec_of("shop_web", text)))
+    for text in ALWAYS_REFUSED:
+        refusal(cluster, update(cluster, spec_of("shop_web", text)), trusted)
+
+
+def test_harmless_settings_are_allowed(cluster: StacksWithUsers) -> None:
+    for text in ALLOWED:
+        cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", text))
+    cluster.deploy(cluster.deployer, "pr-7", spec_of("pr-7_web"))
+    cluster.write(cluster.deployer, lambda: stack.remove(cluster.store, "shop", "")[0])
+
+
+def test_service_needs_a_network_and_no_fixed_shared_address(cluster: StacksWithUsers) -> None:
+    spec = spec_of("shop_web", "task {networks {network_id: 'proxy'}}")
+    subnet = cluster.store.get_by_name(api.Network, "proxy").subnet
+    spec.task.networks[0].fixed_address = subnet.replace(".0/24", ".9")
+    assert "fixed address" in refusal(cluster, update(cluster, spec))
+    spec.task.ClearField("networks")
+    assert "without a network" in refusal(cluster, update(cluster, spec))
+
+
+def test_reference_is_judged_by_its_id(cluster: StacksWithUsers) -> None:
+    key = cluster.store.get_by_name(api.Secret, "bank_key").id
+    spec = spec_of("shop_web", container(f"secrets {{secret_id: '{key}' secret_name: 'shop_key'}}"))
+    assert "secret bank_key" in refusal(cluster, update(cluster, spec))
+
+
+def test_objects_neither_enter_nor_leave_a_stack(cluster: StacksWithUsers) -> None:
+    store, ids = cluster.store, cluster.ids
+    for name, stack_name in (("shop_web", "bank"), ("shop_web", "pr-1"), ("bank_db", "shop")):
+        spec = spec_of(
+            "shop_web", f"annotations {{name: '{name}' {label(STACK_LABEL, stack_name)}}}"
+        )
+        assert f"service {name}" in refusal(cluster, update(cluster, spec))
+    for annotations in (
+        named("key"),
+        named("bank_new"),
+        named("bank_new", **{STACK_LABEL: "shop"}),
+        named("pr-1_x_new", **{STACK_LABEL: "pr-1_x"}),
+        named("shop_new", **{"swarm.certificate": "x"}),
+    ):
+        config = api.ConfigSpec(annotations=annotations, data=b"x")
+        refusal(cluster, lambda config=config: secrets_configs.create(store, config, ids, ""))
+    refusal(cluster, lambda: objects.remove(store, api.Service, cluster.id_of("bank_db"), ""))
+    refusal(cluster, lambda: objects.replace(store.node("n1"), ""))
+    refusal(cluster, lambda: objects.replace(cluster.user_of(cluster.deployer), ""))
+    own_viewer = cluster.add_user("reader", api.USER_ROLE_VIEWER, stacks=["shop"])
+    refusal(cluster, lambda: stack.remove(store, "shop", "")[0], own_viewer)
+
+
+def test_only_admins_choose_subnets_and_volume_options(cluster: StacksWithUsers) -> None:
+    store, ids = cluster.store, cluster.ids
+    for fields in ({"subnet": "8.8.8.0/24"}, {"ingress": True}):
+        spec = api.NetworkSpec(annotations=named("shop_x"), **fields)
+        refusal(cluster, lambda spec=spec: networks.create(store, spec, ids, ""))
+    share = api.Volume(name="shop_share", options={"type": "nfs", "device": ":/shop"})
+    refusal(cluster, lambda: volumes.create(store, share, ids, ""))
+    cluster.write(ROOT, lambda: volumes.create(store, share, ids, ""))
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", volume("source: 'shop_share'")))
+
+
+def test_access_from_an_admin_is_neither_kept_nor_restored(cluster: StacksWithUsers) -> None:
+    store, key = cluster.store, cluster.id_of("shop_web")
+    cluster.deploy(ROOT, "shop", spec_of("shop_web", BIND))
+    refusal(cluster, update(cluster, spec_of("shop_web", BIND + container("image: 'evil'"))))
+    hooked = spec_of("shop_web", f"annotations {{{label('swarm.snapshot.after')}}}")
+    assert "snapshot commands" in refusal(cluster, update(cluster, hooked))
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_web"))
+    assert "folder /" in refusal(cluster, lambda: service.rollback(store, key, 0, 1, ""))
+    request = api.RollbackStackRequest(name="shop", to=2)
+    refusal(cluster, lambda: stack_rollback.rollback(store, request, cluster.ids, "")[0])
+
+
+def test_deployer_changes_only_own_image_names(cluster: StacksWithUsers) -> None:
+    store, deployer = cluster.store, cluster.deployer
+    cluster.add_user("old", stacks=["shop-old"])
+    for name in ("shop/web:1", "shop-web", "shop-my-app:2", "pr-3/web", "pr-3-web"):
+        cluster.load_image(deployer, name)
+    cluster.deploy(ROOT, "bank", spec_of("bank_db", container("image: 'shop/web:1'")))
+    cluster.deploy(ROOT, "shop", spec_of("shop_agent", BIND + container("image: 'shop/a'")))
+    for name in (
+        "postgres:16",
+        "bank/db",
+        "shop",
+        "shop-old-web",
+        "x.io/shop/a",
+        "shop/web:1",
+        "shop/a",
+    ):
+        with pytest.raises(Refused, match="image name"):
+            cluster.load_image(deployer, "shop/ok", name)
+    own, foreign = cluster.load_image(deployer), cluster.load_image(ROOT)
+    refusal(cluster, lambda: images.remove(store, foreign, True, "").transaction)
+    cluster.write(deployer, lambda: images.prune(store, False, "", {own}).transaction)
+    cluster.write(deployer, lambda: images.remove(store, "shop-web", False, "").transaction)
+
+
+def test_stacks_of_users_contain_no_other_stack(cluster: StacksWithUsers) -> None:
+    for name in ("shop_old", "pr-1_old"):
+        with pytest.raises(FailedPrecondition, match="belong to user ci"):
+            cluster.write(
+                ROOT,
+                lambda n=name: stack.deploy(cluster.store, stack_request(n), cluster.ids, "")[0],
+            )
+    cluster.deploy(ROOT, "blog_old")
+    for pattern in ("blog", "bl*"):
+        with pytest.raises(FailedPrecondition, match="the stack blog_old"):
+            cluster.add_user("bo", stacks=[pattern])
+
+
+def test_confined_service_stays_off_process_nodes(cluster: StacksWithUsers) -> None:
+    cluster.change_node("n1", lambda node: setattr(node.description.engine, "runtime", "process"))
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_new"))
+    assert "no container runtime" in cluster.pending(cluster.id_of("shop_new"))
+    # An admin's update may keep the deployer's image or command.
+    cluster.deploy(ROOT, "shop", spec_of("shop_new", container("args: 'x'")), spec_of("shop_own"))
+    assert not cluster.task_of("shop_new").node_id
+    assert cluster.task_of("shop_own").node_id
+
+
+def fields_below(descriptor: Descriptor) -> set[str]:
+    found = {field.full_name for field in descriptor.fields}
+    for inner in filter(None, (field.message_type for field in descriptor.fields)):
+        found |= set() if inner.GetOptions().map_entry else fields_below(inner)
+    return found
+
+
+def test_every_field_of_a_spec_is_free_or_has_a_rule() -> None:
+    listed = {
+        f"{message.DESCRIPTOR.full_name}.{name}"
+        for message, fields in specs.FIELDS.items()
+        if message is not api.Volume
+        for name in f"{fields.free} {fields.ruled}".split()
+    }
+    roots = (api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
+    assert listed == {name for root in roots for name in fields_below(root.DESCRIPTOR)}
+
+
+def test_unlisted_field_is_for_admins(cluster: StacksWithUsers, monkeypatch) -> None:
+    names = specs._NAMES_BY_TYPE
+    monkeypatch.setitem(names, api.ContainerSpec, names[api.ContainerSpec] - {"tty"})
+    spec = spec_of("shop_web", container("tty: true"))
+    assert "may not set tty in service shop_web" in refusal(cluster, update(cluster, spec))
+    cluster.write(ROOT, update(cluster, spec))
