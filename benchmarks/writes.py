@@ -13,42 +13,70 @@ from __future__ import annotations
 import argparse
 import itertools
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 
 from benchmarks import docker_swarm, etcd, processes
 from benchmarks.closed_loop import System, run_clients
 from benchmarks.cluster import Cluster, sleeping_service
 from benchmarks.report import ETCD, OURS, SWARM, Report, Row, quantile, run_benchmark
+from swarm import api
 from swarm.client import Client
 
 # A system may still work off its last writes, which must not slow down the next one.
 _REST_S = 0.3
+_BASELINE, _ADMIN, _DEPLOYER = "baseline", "admin", "deployer"
 
 
 @dataclass(frozen=True, slots=True)
 class _SdkWriter:
+    """Writes services. With a `stack`, they belong to it and join its network."""
+
     client: Client
+    stack: str
 
     def create(self, name: str) -> None:
-        self.client.services.create(sleeping_service(name, 0))
+        spec = sleeping_service(self._full_name(name), 0)
+        if self.stack:
+            spec.task.networks.add(network_name=self._full_name("net"))
+        self.client.services.create(spec)
 
     def update(self, name: str, label: str) -> None:
+        name = self._full_name(name)
         self.client.services.edit(name, lambda spec: spec.annotations.labels.update(x=label))
+
+    def _full_name(self, name: str) -> str:
+        return f"{self.stack}_{name}" if self.stack else name
 
 
 @contextmanager
-def _connect_sdk(socket: Path) -> Generator[_SdkWriter]:
-    with Client.from_env({}, hosts=[f"unix://{socket}"]) as client:
-        yield _SdkWriter(client)
+def _connect_sdk(environment: Mapping[str, str], stack: str = "") -> Generator[_SdkWriter]:
+    with Client.from_env(environment) as client:
+        yield _SdkWriter(client, stack)
 
 
-async def describe_cluster(cluster: Cluster) -> System:
+async def describe_cluster(cluster: Cluster, name: str = OURS) -> System:
     pids = [pid for node in cluster.nodes for pid in node.pids()]
-    return System(OURS, pids, partial(_connect_sdk, (await cluster.leader()).socket))
+    environment = {"SWARM_HOST": f"unix://{(await cluster.leader()).socket}"}
+    return System(name, pids, partial(_connect_sdk, environment))
+
+
+async def _describe_users(cluster: Cluster) -> list[System]:
+    """Return the cluster as an admin and a deployer reach its leader, with tokens over TLS."""
+    pids, leader = (await describe_cluster(cluster)).pids, await cluster.leader()
+    admin = api.UserSpec(role=api.USER_ROLE_ADMIN)
+    deployer = api.UserSpec(role=api.USER_ROLE_DEPLOYER, stacks=["shop"])
+    systems: list[System] = []
+    with Client.from_env({}, hosts=[f"unix://{leader.socket}"]) as client:
+        network = api.NetworkSpec(annotations=api.Annotations(name="shop_net"))
+        client.networks.create(network)
+        for name, spec in ((_ADMIN, admin), (_DEPLOYER, deployer)):
+            spec.annotations.name = name
+            environment = {"SWARM_TOKEN": client.users.create(spec), "SWARM_HOST": leader.address}
+            systems.append(System(name, pids, partial(_connect_sdk, environment, "shop")))
+    return systems
 
 
 @dataclass(slots=True)
@@ -89,13 +117,22 @@ def _take_turns(systems: Sequence[System], arguments: argparse.Namespace, report
         what = f"{'updates' if updates else 'creations'}, clients: {clients}"
         for turns in all_turns:
             report.add(turns.to_row(what))
-        for peer in (SWARM, ETCD):
-            report.compare(what, OURS, peer, more_is_better=True)
+        for ours, peer in ((OURS, SWARM), (OURS, ETCD), (OURS, _BASELINE), (_DEPLOYER, _ADMIN)):
+            report.compare(what, ours, peer, more_is_better=True)
 
 
 async def measure(arguments: argparse.Namespace, report: Report) -> None:
     async with AsyncExitStack() as stack:
         systems = [await describe_cluster(await stack.enter_async_context(Cluster(managers=3)))]
+        if arguments.baseline:
+            other = Cluster(
+                managers=3, environment={"PYTHONPATH": arguments.baseline, "PYTHONSAFEPATH": "1"}
+            )
+            systems.append(
+                await describe_cluster(await stack.enter_async_context(other), _BASELINE)
+            )
+        if arguments.users:
+            systems += await _describe_users(await stack.enter_async_context(Cluster(managers=3)))
         if arguments.swarm:
             systems.append(stack.enter_context(docker_swarm.serve_writes()))
         if arguments.etcd:
@@ -110,6 +147,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--etcd", action="store_true", help="also measure etcd")
     parser.add_argument("--swarm", action="store_true", help="also measure Docker Swarm (as root)")
+    parser.add_argument("--users", action="store_true", help="also measure an admin and a deployer")
+    parser.add_argument(
+        "--baseline", help="also measure the managers of the checkout in this folder"
+    )
     run_benchmark("Writes through three managers", parser, measure)
 
 
