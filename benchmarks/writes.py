@@ -41,6 +41,7 @@ class _SdkWriter:
         spec = sleeping_service(self._full_name(name), 0)
         if self.stack:
             spec.task.networks.add(network_name=self._full_name("net"))
+            spec.endpoint.mode = api.ENDPOINT_MODE_DNSRR  # The network would run out of addresses.
         self.client.services.create(spec)
 
     def update(self, name: str, label: str) -> None:

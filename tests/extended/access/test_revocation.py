@@ -20,14 +20,22 @@ with Client.from_env() as client:
         client.configs.create(api.ConfigSpec(annotations=api.Annotations(name=name), data=b"x"))
         print(name, flush=True)
 """
+# Unlike the other streams, this one needs no other node, and the client doesn't resume it.
+_WATCHER = """
+from swarm.client import Client
+for _ in Client.from_env().cluster.watch_problems():
+    print("in", flush=True)
+"""
 
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
     with start_lab(managers=3, workers=1) as made:
         made.swarmctl("network create shop_net")
-        made.create_service("shop_web", "--network shop_net --constraint node.role==worker")
-        made.wait_for_tasks("shop_web", 1)
+        made.swarmctl(
+            "service create --name shop_web --network shop_net --constraint node.role==worker "
+            "swarm/demo"
+        )
         yield made
 
 
@@ -35,15 +43,18 @@ def start_user(lab: Lab, node: Node, name: str) -> dict[str, int]:
     """Let a new deployer write, follow logs and run a command on a manager. Return the pids."""
     token = lab.swarmctl(f"user create {name} --role deployer --stack shop 2>/dev/null").strip()
     node.path("/tmp/writer.py").write_text(_WRITER)
+    node.path("/tmp/watcher.py").write_text(_WATCHER)
     commands = {
         "writes": f"{sys.executable} /tmp/writer.py {name}",
+        "watch": f"{sys.executable} /tmp/watcher.py",
         "logs": f"{_SWARMCTL} service logs --follow shop_web",
-        "exec": f"{_SWARMCTL} exec shop_web.1 busybox sh -c 'echo in; busybox sleep 999'",
+        "exec": f"{_SWARMCTL} exec shop_web.1 sh -c 'echo in; sleep 999'",
     }
     env = f"env SWARM_TOKEN={token} SWARM_HOST={node.address}"
     pids = {kind: node.spawn(f"{name}-{kind}", f"{env} {line}") for kind, line in commands.items()}
-    until(lambda: all(node.read_log(f"{name}-{kind}") for kind in ("writes", "exec")))
-    assert all(is_running(node, pid) for pid in pids.values()), node.read_log(f"{name}-logs")
+    until(lambda: all(node.read_log(f"{name}-{kind}") for kind in ("writes", "watch", "exec")))
+    for kind, pid in pids.items():
+        assert is_running(node, pid), node.read_log(f"{name}-{kind}")
     return pids
 
 
@@ -84,7 +95,7 @@ def test_follower_that_is_cut_off_ends_streams(lab: Lab) -> None:
     pids = start_user(lab, follower, "cut")
     with follower.cut_off():
         lab.find_leader().swarmctl("user rm cut")
-        until(lambda: not is_running(follower, pids["exec"]), 20, "exec has ended")
-        assert "does not have a leader" in follower.read_log("cut-exec")
+        until(lambda: not any(is_running(follower, pids[kind]) for kind in ("watch", "exec")))
+        assert "does not have a leader" in follower.read_log("cut-watch")
     until(lambda: not any(is_running(follower, pid) for pid in pids.values()))
     assert_no_later_write(lab, "cut")
