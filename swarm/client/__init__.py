@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from swarm.client.errors import (
     AmbiguousError,
     InUseError,
+    InvalidTokenError,
     NotFoundError,
     OutdatedError,
     RefusedError,
@@ -15,6 +16,7 @@ __all__ = [
     "AmbiguousError",
     "Client",
     "InUseError",
+    "InvalidTokenError",
     "NotFoundError",
     "OutdatedError",
     "RefusedError",

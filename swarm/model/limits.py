@@ -174,11 +174,9 @@ PULLED_COPIES_MAX = 2
 PULLED_COPY_S_MAX = 1800.0
 # Nodes copy an image's blobs from each other in pieces of this size.
 PIECE_BYTES = 1 << 20
-# The limit on unfinished uploads to one manager's registry. A Docker client runs five at a time.
+# The limit on one user's unfinished uploads to one manager. A Docker client runs five at a time.
 REGISTRY_UPLOADS_MAX = 1_000
-# The registry's tokens and extra host names are capped because they are stored in the Cluster
-# object.
-REGISTRY_TOKENS_MAX = 200
+# The registry's extra host names are capped because they are stored in the Cluster object.
 REGISTRY_HOSTS_MAX = 16
 
 # The parts of a stack are capped because the leader validates them in one step, during which it

@@ -15,7 +15,7 @@ from enum import StrEnum
 from ipaddress import ip_address
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
@@ -322,7 +322,7 @@ def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     """Parse an unencrypted elliptic curve private key in PEM format."""
     try:
         key = serialization.load_pem_private_key(pem, password=None)
-    except (ValueError, TypeError):
+    except (ValueError, TypeError, UnsupportedAlgorithm):
         raise SecurityError("this is not an unencrypted private key in PEM format") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise SecurityError("The private key is not an ECDSA key. Create one on the curve P-256.")

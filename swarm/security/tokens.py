@@ -82,16 +82,3 @@ def check_root(root_pem: bytes, token: JoinToken) -> None:
             "The join token doesn't belong to this cluster. Check the address. On a "
             "manager, print the current token with `swarmctl swarm join-token worker`."
         )
-
-
-def generate_registry_token() -> str:
-    """Return a password for the cluster's registry. Its prefix helps secret scanners find it."""
-    return f"SWMREG-1-{base36.encode(secrets.token_bytes(_SECRET_BYTES), _SECRET_WIDTH)}"
-
-
-def registry_token_digest(token: str) -> bytes:
-    """Return a registry token's SHA-256 hash, which the managers store instead of the token.
-
-    Tokens are random, so the hash needs no salt.
-    """
-    return hashlib.sha256(token.encode()).digest()

@@ -14,6 +14,9 @@ from swarm.model.limits import TOKEN_BYTES_MAX
 from swarm.security.errors import SecurityError
 
 PREFIX = "SWMUSR-1-"
+# Our keys have half this size. A stranger's large RSA key would take seconds to load.
+_KEY_BYTES_MAX = 512
+_DAMAGED = "The token is damaged or incomplete. Copy it again, or ask for a new one."
 
 
 def format_token(credentials: api.Credentials) -> str:
@@ -32,11 +35,12 @@ def parse_token(text: str) -> api.Credentials:
         data = base64.urlsafe_b64decode(text.removeprefix(PREFIX) + "==")
         unpacker = zlib.decompressobj()
         credentials = api.Credentials.FromString(unpacker.decompress(data, TOKEN_BYTES_MAX))
-        if unpacker.eof and credentials.key_pem and credentials.certificate_pem:
+        has_key = 0 < len(credentials.key_pem) <= _KEY_BYTES_MAX
+        if unpacker.eof and has_key and credentials.certificate_pem:
             return credentials
     except (ValueError, zlib.error, DecodeError):
         pass
-    raise SecurityError("The token is damaged or incomplete. Copy it again, or ask for a new one.")
+    raise SecurityError(_DAMAGED)
 
 
 def token_id_of(text: str) -> str:
@@ -47,4 +51,9 @@ def token_id_of(text: str) -> str:
     # This import is slow, and a client that only connects doesn't need it.
     from swarm.security.certificates import key_id_of, load_key
 
-    return key_id_of(load_key(parse_token(text).key_pem).public_key())
+    key_pem = parse_token(text).key_pem
+    try:
+        # `load_key` refuses a key whose public half doesn't belong to its private half.
+        return key_id_of(load_key(key_pem).public_key())
+    except SecurityError:
+        raise SecurityError(_DAMAGED) from None

@@ -14,14 +14,18 @@ from pathlib import Path
 
 import pytest
 
+from swarm import api
 from swarm.model.architectures import go_architecture
 from swarm.model.login import Login
 from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
+from swarm.security.certificates import create_request
+from swarm.security.user_tokens import format_token, parse_token
 from tests.support.cluster import Cluster, Clusters
 from tests.support.docker_cli import DockerCli
 from tests.support.docker_registry import skopeo, versions, write_app
 from tests.support.leftovers import processes_of
 from tests.support.needs import OCI, needs
+from tests.support.users import create_user
 from tests.support.waiting import until
 
 pytestmark = [needs(*OCI), pytest.mark.xdist_group("registry")]
@@ -41,7 +45,7 @@ class Registry:
         """Send a request with the token to the first manager."""
         context = ssl.create_default_context(cafile=self.trust / "ca.crt")
         connection = http.client.HTTPSConnection(self.addresses[0], context=context, timeout=60)
-        sent = {"Authorization": f"Basic {Login('ci', self.token).to_basic()}"}
+        sent = {"Authorization": basic(self.token)}
         sent |= {name.replace("_", "-"): value for name, value in headers.items()}
         try:
             connection.request(method, path, body, sent)
@@ -53,9 +57,13 @@ class Registry:
     def refusal(self, method: str, path: str, body: bytes = b"", **headers: str) -> str:
         return json.loads(self.ask(method, path, body, **headers)[2])["errors"][0]["code"]
 
+    def reason(self, method: str, path: str, token: str) -> tuple[int, str]:
+        status, _, content = self.ask(method, path, Authorization=basic(token))
+        return status, json.loads(content)["errors"][0]["message"]
+
     def upload(self, content: bytes, media_type: str = "") -> dict[str, object]:
         """Upload a blob, and return its descriptor."""
-        path = f"/v2/raw/blobs/uploads/?digest={digest_of(content)}"
+        path = f"/v2/shop/raw/blobs/uploads/?digest={digest_of(content)}"
         assert self.ask("POST", path, content)[0] == 201
         return describe(content, media_type)
 
@@ -69,6 +77,10 @@ class Registry:
             "layers": [self.upload(layer)],
         }
         return json.dumps({"schemaVersion": 2, **blobs}).encode()
+
+
+def basic(token: str) -> str:
+    return f"Basic {Login('anybody', token).to_basic()}"
 
 
 def digest_of(content: bytes) -> str:
@@ -86,7 +98,7 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
         cluster = made.up(2, 0, "oci")
         assert not [one for one in processes_of(cluster.folder) if "swarm.gateways.registry" in one]
         (trust / "ca.crt").write_text(cluster.do("registry", "trust", "--certificate"))
-        token = cluster.do("registry", "create-token", "ci").strip()
+        token = create_user(cluster, "ci", "shop")
         yield Registry(cluster, cluster.do("registry", "address").split()[:2], trust, token)
     finally:
         made.close()
@@ -97,79 +109,107 @@ def test_pushed_image_runs_under_both_names(registry: Registry, tmp_path: Path) 
     login = f"creds=ci:{registry.token}", f"cert-dir={registry.trust}"
 
     def push(version: str, address: str) -> None:
-        images = f"docker-archive:{write_app(tmp_path, version)}", f"docker://{address}/app:latest"
+        images = (
+            f"docker-archive:{write_app(tmp_path, version)}",
+            f"docker://{address}/shop/app:latest",
+        )
         done = skopeo("copy", *(f"--dest-{flag}" for flag in login), *images)
         assert done.returncode == 0, done.stderr
 
     push("v1", first)
-    cluster.do("service", "create", "-d", "--name=short", "--mode=global", "app:latest")
+    cluster.do("service", "create", "-d", "--name=short", "--mode=global", "shop/app:latest")
     # The name is the same through every manager.
     push("v2", second)
-    cluster.do("service", "create", "-d", "--name=long", f"{first}/app:latest")
+    cluster.do("service", "create", "-d", "--name=long", f"{first}/shop/app:latest")
     assert versions(cluster, "short", 2) + versions(cluster, "long", 1) == ["v1", "v1", "v2"]
-    images = f"docker://{first}/app:latest", f"dir:{tmp_path}/pulled"
+    images = f"docker://{first}/shop/app:latest", f"dir:{tmp_path}/pulled"
     assert skopeo("copy", *(f"--src-{flag}" for flag in login), *images).returncode == 0
     pulled = digest_of((tmp_path / "pulled/manifest.json").read_bytes())
-    assert f"{first}/app:latest@{pulled}" in cluster.do("service", "inspect", "long")
-    assert json.loads(registry.ask("GET", "/v2/app/tags/list")[2])["tags"] == ["latest"]
+    assert f"{first}/shop/app:latest@{pulled}" in cluster.do("service", "inspect", "long")
+    assert json.loads(registry.ask("GET", "/v2/shop/app/tags/list")[2])["tags"] == ["latest"]
     cluster.do("service", "rm", "short", "long")
 
 
-def test_docker_logs_in_pushes_and_pulls(registry: Registry, dockerd: Path, tmp_path: Path) -> None:
-    docker, image = DockerCli(dockerd), f"{registry.addresses[0]}/team/web:1"
-    docker.folder = tmp_path
+def test_docker_pushes_own_names_until_user_is_removed(
+    registry: Registry, dockerd: Path, tmp_path: Path
+) -> None:
+    address, token = registry.addresses[0], create_user(registry.cluster, "job", "shop")
+    docker, image = DockerCli(dockerd, tmp_path), f"{address}/shop/web:1"
+    login = "login", "-u", "job", "--password-stdin", address
     docker.do("load", "-i", str(write_app(tmp_path, "v1", image)))
-    assert docker.run("push", image).returncode == 1
-    docker.do("login", "-u", "ci", "--password-stdin", registry.addresses[0], stdin=registry.token)
+    assert "Log in with a token" in docker.run("push", image).stderr
+    assert "damaged or incomplete" in docker.run(*login, stdin=token[:-9]).stderr
+    docker.do(*login, stdin=token)
     docker.do("push", image)
-    image_id = registry.cluster.do("image", "inspect", "-f", "{{.Id}}", "team/web:1").strip()
+    image_id = registry.cluster.do("image", "inspect", "-f", "{{.Id}}", "shop/web:1").strip()
     docker.do("rmi", image)
     docker.do("pull", image)
     assert docker.do("image", "inspect", "-f", "{{.Id}}", image) == image_id
-    docker.do("rmi", image)
+    docker.do("tag", image, f"{address}/postgres:17")
+    assert "denied: User job may not" in docker.run("push", f"{address}/postgres:17").stderr
 
-
-def test_token_works_until_rotated_or_revoked(registry: Registry) -> None:
-    def status(name: str, token: str) -> int:
-        return registry.ask("GET", "/v2/", Authorization=f"Basic {Login(name, token).to_basic()}")[
-            0
+    with registry.cluster.connect() as client:
+        records = [
+            r for page in client.users.audit(api.AuditRequest(user="job")) for r in page.records
         ]
-
-    old = registry.cluster.do("registry", "create-token", "job").strip()
-    assert (status("job", old), status("ci", old), status("job", "")) == (200, 401, 401)
-    new = registry.cluster.do("registry", "create-token", "--rotate", "job").strip()
-    assert (status("job", old), status("job", new)) == (401, 200)
-    registry.cluster.do("registry", "revoke-token", "job")
-    assert status("job", new) == 401
-    for garbage in ("", "Basic \xe4", "Bearer a"):
-        assert registry.refusal("POST", "/v2/a/blobs/uploads/", Authorization=garbage) == (
-            "UNAUTHORIZED"
-        )
-    assert registry.refusal("DELETE", "/v2/app/manifests/latest") == "UNSUPPORTED"
+        client.users.remove("job")
+    assert {record.refused for record in records} == {False, True}
+    assert all(record.caller.address for record in records)
+    for done in (docker.run("push", image), docker.run(*login, stdin=token)):
+        assert done.returncode == 1
+        assert "Your token has been revoked." in done.stderr
+    docker.do("rmi", image, f"{address}/postgres:17")
 
 
-def test_administrator_may_push_to_an_added_host(registry: Registry, tmp_path: Path) -> None:
-    registry.cluster.do("cert", "create", "--out", str(tmp_path), "ann")
+def test_viewer_and_stranger_can_neither_pull_nor_push(registry: Registry) -> None:
+    viewer = create_user(registry.cluster, "vera", "shop", role=api.USER_ROLE_VIEWER)
+    # The certificate is public, so it must not be enough to pass as its user.
+    forged = parse_token(registry.token)
+    forged.key_pem = create_request().key_pem
+    blob = f"/v2/shop/raw/blobs/{registry.upload(b'layer')['digest']}"
+    for token, status, words in (
+        (viewer, 403, "User vera may not"),
+        (format_token(forged), 401, "Ask an admin for a new one"),
+        ("hunter2", 401, "must begin with SWMUSR"),
+    ):
+        for request in (
+            f"GET {blob}",
+            "GET /v2/shop/raw/tags/list",
+            "POST /v2/shop/a/blobs/uploads/",
+        ):
+            found, message = registry.reason(*request.split(), token)
+            assert (found, words in message) == (status, True), message
+    for garbage in ("", "Basic \xe4", "Bearer \xe4"):
+        assert registry.refusal("GET", "/v2/", Authorization=garbage) == "UNAUTHORIZED"
+    assert registry.refusal("DELETE", "/v2/shop/app/manifests/latest") == "UNSUPPORTED"
+
+
+def test_upload_is_hidden_from_other_users(registry: Registry) -> None:
+    other = create_user(registry.cluster, "olga", "shop")
+    upload = registry.ask("POST", "/v2/shop/raw/blobs/uploads/")[1]["Location"]
+    for method in ("GET", "PATCH", "PUT", "DELETE"):
+        assert registry.reason(method, f"{upload}?digest={digest_of(b'')}", other)[0] == 404
+    assert registry.ask("DELETE", upload)[0] == 204
+
+
+def test_certificate_names_an_added_host(registry: Registry) -> None:
     registry.cluster.do("registry", "address", "--add", "swarm.example.com")
     context = ssl.create_default_context(cafile=registry.trust / "ca.crt")
-    context.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
     host, _, port = registry.addresses[0].rpartition(":")
     plain = socket.create_connection((host, int(port)), timeout=60)
-    with context.wrap_socket(plain, server_hostname="swarm.example.com") as secure:
-        secure.sendall(b"POST /v2/a/blobs/uploads/ HTTP/1.0\r\n\r\n")
-        assert b" 202 " in secure.recv(100)
+    context.wrap_socket(plain, server_hostname="swarm.example.com").close()
 
 
 def test_chunks_must_be_in_order_and_match_the_digest(registry: Registry) -> None:
-    good, bad = (registry.ask("POST", "/v2/raw/blobs/uploads/")[1]["Location"] for _ in "ab")
+    good, bad = (registry.ask("POST", "/v2/shop/raw/blobs/uploads/")[1]["Location"] for _ in "ab")
     assert registry.ask("PATCH", good, b"abc", Content_Range="0-2")[1]["Range"] == "0-2"
     assert registry.ask("PATCH", good, b"abc", Content_Range="0-2")[0] == 416
     assert registry.ask("PUT", f"{good}?digest={digest_of(b'abcd')}", b"d")[0] == 201
-    assert registry.ask("GET", f"/v2/raw/blobs/{digest_of(b'abcd')}")[2] == b"abcd"
+    assert registry.ask("GET", f"/v2/shop/raw/blobs/{digest_of(b'abcd')}")[2] == b"abcd"
     assert registry.refusal("PUT", f"{bad}?digest={digest_of(b'x')}", b"y") == "DIGEST_INVALID"
     assert registry.refusal("PATCH", bad, b"y") == "BLOB_UPLOAD_UNKNOWN"
     for content in (b"x", b"y"):
-        assert registry.refusal("GET", f"/v2/raw/blobs/{digest_of(content)}") == "BLOB_UNKNOWN"
+        assert registry.refusal("GET", f"/v2/shop/raw/blobs/{digest_of(content)}") == "BLOB_UNKNOWN"
 
 
 def test_bad_manifest_is_refused_and_names_nothing(registry: Registry) -> None:
@@ -186,24 +226,30 @@ def test_bad_manifest_is_refused_and_names_nothing(registry: Registry) -> None:
         (good.replace(CONFIG_TYPE.encode(), b"a/chart"), "MANIFEST_INVALID"),
         (registry.manifest("two", diff_id="sha256:../../../../../.."), "MANIFEST_INVALID"),
     ):
-        assert registry.refusal("PUT", "/v2/bad/manifests/1", content) == code
-    assert registry.refusal("PUT", f"/v2/bad/manifests/{digest_of(b'')}", good) == "DIGEST_INVALID"
+        assert registry.refusal("PUT", "/v2/shop/bad/manifests/1", content) == code
+    assert (
+        registry.refusal("PUT", f"/v2/shop/bad/manifests/{digest_of(b'')}", good)
+        == "DIGEST_INVALID"
+    )
     assert registry.refusal("PUT", "/v2/Bad/manifests/1", good) == "NAME_INVALID"
-    assert registry.refusal("GET", "/v2/bad/manifests/1") == "MANIFEST_UNKNOWN"
+    assert registry.refusal("GET", "/v2/shop/bad/manifests/1") == "MANIFEST_UNKNOWN"
 
 
 def test_index_of_two_platforms_becomes_one_image(registry: Registry) -> None:
     listed: list[dict[str, object]] = []
     for architecture in (go_architecture(os.uname().machine), "s390x"):
         manifest = registry.manifest(architecture)
-        assert registry.ask("PUT", f"/v2/both/manifests/{digest_of(manifest)}", manifest)[0] == 201
+        assert (
+            registry.ask("PUT", f"/v2/shop/both/manifests/{digest_of(manifest)}", manifest)[0]
+            == 201
+        )
         platform = {"os": "linux", "architecture": architecture}
         listed.append({**describe(manifest, MANIFEST_TYPE), "platform": platform})
     index = json.dumps({"schemaVersion": 2, "manifests": listed}).encode()
-    assert registry.ask("PUT", "/v2/both/manifests/1", index)[0] == 201
-    _, headers, content = registry.ask("GET", "/v2/both/manifests/1")
+    assert registry.ask("PUT", "/v2/shop/both/manifests/1", index)[0] == 201
+    _, headers, content = registry.ask("GET", "/v2/shop/both/manifests/1")
     assert (headers["Content-Type"], content) == (INDEX_TYPES[0], index)
-    assert registry.ask("GET", f"/v2/both/manifests/{listed[1]['digest']}")[0] == 200
+    assert registry.ask("GET", f"/v2/shop/both/manifests/{listed[1]['digest']}")[0] == 200
     digests = {row["Digest"] for row in registry.cluster.rows("images", "--no-trunc")}
     assert digests & {digest_of(index), *(one["digest"] for one in listed)} == {digest_of(index)}
 
@@ -216,4 +262,4 @@ def test_acknowledged_blob_survives_a_killed_server(registry: Registry) -> None:
     for server in servers:
         os.kill(int(server.split()[0]), 9)
     until(lambda: not set(servers) & set(processes_of(registry.cluster.folder)))
-    assert registry.ask("GET", f"/v2/raw/blobs/{digest}")[2] == b"kept"
+    assert registry.ask("GET", f"/v2/shop/raw/blobs/{digest}")[2] == b"kept"

@@ -330,6 +330,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryResponse.FromString,
                 _registered_method=True)
+        self.CheckRegistryAccess = channel.unary_unary(
+                '/swarm.api.v1.Control/CheckRegistryAccess',
+                request_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.CheckRegistryAccessRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.CheckRegistryAccessResponse.FromString,
+                _registered_method=True)
         self.CreateRegistryCertificate = channel.unary_unary(
                 '/swarm.api.v1.Control/CreateRegistryCertificate',
                 request_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.CreateRegistryCertificateRequest.SerializeToString,
@@ -896,6 +901,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckRegistryAccess(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateRegistryCertificate(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1454,6 +1465,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.UpdateRegistry,
                     request_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryResponse.SerializeToString,
+            ),
+            'CheckRegistryAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckRegistryAccess,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.CheckRegistryAccessRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.CheckRegistryAccessResponse.SerializeToString,
             ),
             'CreateRegistryCertificate': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateRegistryCertificate,
@@ -3210,6 +3226,33 @@ class Control:
             '/swarm.api.v1.Control/UpdateRegistry',
             swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckRegistryAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CheckRegistryAccess',
+            swarm_dot_api_dot_v1_dot_registry__pb2.CheckRegistryAccessRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_registry__pb2.CheckRegistryAccessResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -105,6 +105,7 @@ class ControlStub:
     RemoveStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]
     GetRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]
     UpdateRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]
+    CheckRegistryAccess: _grpc.UnaryUnaryMultiCallable[_registry_pb2.CheckRegistryAccessRequest, _registry_pb2.CheckRegistryAccessResponse]
     CreateRegistryCertificate: _grpc.UnaryUnaryMultiCallable[_registry_pb2.CreateRegistryCertificateRequest, _registry_pb2.CreateRegistryCertificateResponse]
     ListImages: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesResponse]
     GetImage: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetImageRequest, _control_pb2.GetImageResponse]
@@ -227,6 +228,7 @@ class ControlAsyncStub(ControlStub):
     RemoveStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]  # type: ignore[assignment]
     GetRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]  # type: ignore[assignment]
     UpdateRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]  # type: ignore[assignment]
+    CheckRegistryAccess: _aio.UnaryUnaryMultiCallable[_registry_pb2.CheckRegistryAccessRequest, _registry_pb2.CheckRegistryAccessResponse]  # type: ignore[assignment]
     CreateRegistryCertificate: _aio.UnaryUnaryMultiCallable[_registry_pb2.CreateRegistryCertificateRequest, _registry_pb2.CreateRegistryCertificateResponse]  # type: ignore[assignment]
     ListImages: _aio.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesResponse]  # type: ignore[assignment]
     GetImage: _aio.UnaryUnaryMultiCallable[_control_pb2.GetImageRequest, _control_pb2.GetImageResponse]  # type: ignore[assignment]
@@ -688,6 +690,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _registry_pb2.UpdateRegistryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_registry_pb2.UpdateRegistryResponse, _abc.Awaitable[_registry_pb2.UpdateRegistryResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CheckRegistryAccess(
+        self,
+        request: _registry_pb2.CheckRegistryAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.CheckRegistryAccessResponse, _abc.Awaitable[_registry_pb2.CheckRegistryAccessResponse]]: ...
 
     @_abc_1.abstractmethod
     def CreateRegistryCertificate(

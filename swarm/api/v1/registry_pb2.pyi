@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarm.api.v1 import user_pb2 as _user_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -19,58 +20,22 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
-class RegistryToken(_message.Message):
-    """A password for the registry. It lets its holder push and pull images, and nothing else."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    DIGEST_FIELD_NUMBER: _builtins.int
-    WHO_FIELD_NUMBER: _builtins.int
-    CREATED_AT_NS_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    digest: _builtins.bytes
-    """The SHA-256 digest of the password. The password itself is never sent to the control API."""
-    who: _builtins.str
-    """The user who created the token."""
-    created_at_ns: _builtins.int
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        digest: _builtins.bytes = ...,
-        who: _builtins.str = ...,
-        created_at_ns: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at_ns", b"created_at_ns", "digest", b"digest", "name", b"name", "who", b"who"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RegistryToken: _TypeAlias = RegistryToken  # noqa: Y015
-
-@_typing.final
 class RegistrySettings(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     HOSTS_FIELD_NUMBER: _builtins.int
-    TOKENS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """DNS names and IP addresses that lead to a manager, in addition to the managers' own."""
 
-    @_builtins.property
-    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryToken]: ...
     def __init__(
         self,
         *,
         hosts: _abc.Iterable[_builtins.str] | None = ...,
-        tokens: _abc.Iterable[Global___RegistryToken] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "tokens", b"tokens"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -96,25 +61,21 @@ class GetRegistryResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ADDRESSES_FIELD_NUMBER: _builtins.int
-    TOKENS_FIELD_NUMBER: _builtins.int
     ROOT_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     root_certificate_pem: _builtins.bytes
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Every HOST:PORT of the registry, except for those on loopback."""
 
-    @_builtins.property
-    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryToken]: ...
     def __init__(
         self,
         *,
         addresses: _abc.Iterable[_builtins.str] | None = ...,
-        tokens: _abc.Iterable[Global___RegistryToken] | None = ...,
         root_certificate_pem: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "root_certificate_pem", b"root_certificate_pem", "tokens", b"tokens"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "root_certificate_pem", b"root_certificate_pem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -127,33 +88,21 @@ class UpdateRegistryRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     ADD_HOSTS_FIELD_NUMBER: _builtins.int
     REMOVE_HOSTS_FIELD_NUMBER: _builtins.int
-    REMOVE_TOKENS_FIELD_NUMBER: _builtins.int
-    ADD_TOKEN_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     @_builtins.property
     def add_hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def remove_hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
-    @_builtins.property
-    def remove_tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Tokens are removed before `add_token` is added, so one request can rotate a token."""
-
-    @_builtins.property
-    def add_token(self) -> Global___RegistryToken:
-        """Only the name and the digest are read."""
-
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         add_hosts: _abc.Iterable[_builtins.str] | None = ...,
         remove_hosts: _abc.Iterable[_builtins.str] | None = ...,
-        remove_tokens: _abc.Iterable[_builtins.str] | None = ...,
-        add_token: Global___RegistryToken | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_token", b"add_token"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_hosts", b"add_hosts", "add_token", b"add_token", "remove_hosts", b"remove_hosts", "remove_tokens", b"remove_tokens", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_hosts", b"add_hosts", "remove_hosts", b"remove_hosts", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -173,6 +122,50 @@ class UpdateRegistryResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UpdateRegistryResponse: _TypeAlias = UpdateRegistryResponse  # noqa: Y015
+
+@_typing.final
+class CheckRegistryAccessRequest(_message.Message):
+    """The registry sends this for each HTTP request, as the user who has made the request. It fails
+    unless the caller may pull images, and also push them under `push_name` if that is set.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PUSH_NAME_FIELD_NUMBER: _builtins.int
+    push_name: _builtins.str
+    """A name such as "shop/web:1". It has no tag while only the layers are uploaded."""
+    def __init__(
+        self,
+        *,
+        push_name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["push_name", b"push_name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckRegistryAccessRequest: _TypeAlias = CheckRegistryAccessRequest  # noqa: Y015
+
+@_typing.final
+class CheckRegistryAccessResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CALLER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def caller(self) -> _user_pb2.Caller: ...
+    def __init__(
+        self,
+        *,
+        caller: _user_pb2.Caller | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckRegistryAccessResponse: _TypeAlias = CheckRegistryAccessResponse  # noqa: Y015
 
 @_typing.final
 class CreateRegistryCertificateRequest(_message.Message):

@@ -268,12 +268,6 @@ swarmctl logout registry.example.com
 swarmctl registry address --add swarm.example.com
 # Let Docker on this machine trust the registry
 swarmctl registry trust | sh
-# Create a password for `docker login -u ci`
-swarmctl registry create-token ci >ci.token
-# List the tokens, and who created them
-swarmctl registry list-tokens
-# Make a token invalid
-swarmctl registry revoke-token ci
 
 # Create a secret from a file. Services can read it with --secret db_password
 swarmctl secret create db_password password

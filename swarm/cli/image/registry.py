@@ -1,4 +1,4 @@
-"""`swarmctl registry`: the addresses, certificate and tokens of the cluster's own registry."""
+"""`swarmctl registry`: the addresses and the certificate of the cluster's own registry."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list, time_ago
-from swarm.security.tokens import generate_registry_token, registry_token_digest
 
-_COLUMNS = (Column("Name", "NAME"), Column("CreatedSince", "CREATED"), Column("Who", "CREATED BY"))
 # Podman, buildah and skopeo also read certificates from Docker's certificate folder.
 _TRUST_SCRIPT = """\
 # Run this as root to let Docker, Podman, buildah and skopeo trust the cluster's registry.
@@ -47,34 +44,3 @@ def trust(session: Session, certificate: bool) -> None:
         addresses=shlex.join(found.addresses), certificate=shlex.quote(pem)
     )
     click.echo(pem.rstrip() if certificate else script)
-
-
-@registry.command("create-token", help="Create a password that can only push and pull images")
-@flags.docker_bool_option("--rotate", help="Replace the token that has this name")
-@click.argument("name")
-@click.pass_obj
-def create_token(session: Session, name: str, rotate: bool) -> None:
-    secret = generate_registry_token()
-    token = api.RegistryToken(name=name, digest=registry_token_digest(secret))
-    request = api.UpdateRegistryRequest(add_token=token, remove_tokens=[name] if rotate else [])
-    session.client.registry.update(request)
-    click.echo(secret)
-
-
-@registry.command("list-tokens", help="List the registry's tokens")
-@flags.format_option()
-@click.pass_obj
-def list_tokens(session: Session, format: str | None) -> None:
-    rows = [
-        {"Name": token.name, "CreatedSince": time_ago(token.created_at_ns), "Who": token.who}
-        for token in session.client.registry.get().tokens
-    ]
-    print_list(rows, _COLUMNS, format=format, quiet=False)
-
-
-@registry.command("revoke-token", help="Make one or more tokens invalid")
-@click.argument("names", metavar="NAME", nargs=-1, required=True)
-@click.pass_obj
-def revoke_token(session: Session, names: tuple[str, ...]) -> None:
-    session.client.registry.update(api.UpdateRegistryRequest(remove_tokens=names))
-    click.echo("\n".join(names))

@@ -1,22 +1,16 @@
-"""Authenticates registry clients and provides the TLS certificate, using the manager's settings."""
+"""Provides the registry's TLS certificate, using the manager's settings."""
 
 from __future__ import annotations
 
 import asyncio
-import base64
-import hmac
 import math
 import os
 import ssl
 import time
-from contextlib import suppress
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.gateways.registry.errors import RequestError
-from swarm.security.certificates import REGISTRY_LIFETIME, Role, create_request, identity_of
-from swarm.security.errors import SecurityError
-from swarm.security.tokens import registry_token_digest
+from swarm.security.certificates import REGISTRY_LIFETIME, create_request
 
 # The minimum time between requests for the registry's settings. Any unauthenticated connection
 # triggers such a request, so they are rate-limited to protect the manager.
@@ -35,29 +29,6 @@ class Access:
         self._issued_for: list[str] = []
         self._issued_at = 0.0
 
-    async def authenticate(self, certificate_der: bytes | None, authorization: str) -> str:
-        """Return the client's identity, as "admin NAME" or "token NAME".
-
-        Raise RequestError unless the client has an administrator's certificate or a valid token.
-        The TLS handshake has already verified that the cluster's CA issued the certificate. The
-        role is checked here, because that CA also issues node certificates.
-        """
-        if certificate_der:
-            with suppress(SecurityError):
-                identity = identity_of(ssl.DER_cert_to_PEM_cert(certificate_der).encode())
-                if identity.role is Role.USER:
-                    return f"admin {identity.name}"
-        with suppress(ValueError):
-            pair = base64.b64decode(authorization.partition(" ")[2]).decode()
-            name, password = pair.split(":", 1)
-            digest = registry_token_digest(password)
-            for token in (await self._current_settings()).tokens:
-                if hmac.compare_digest(token.digest, digest) and token.name == name:
-                    return f"token {token.name}"
-        raise RequestError(
-            "UNAUTHORIZED", "Log in with a token from `swarmctl registry create-token`."
-        )
-
     async def tls_context(self) -> ssl.SSLContext:
         """Return a context whose certificate names the registry's current addresses.
 
@@ -68,7 +39,7 @@ class Access:
             async with self._issuing:
                 is_old = abs(time.time() - self._issued_at) > _RENEW_AFTER_S
                 if is_old or self._issued_for != settings.addresses:
-                    self._context = await asyncio.to_thread(self._create_context, settings)
+                    self._context = await asyncio.to_thread(self._create_context)
                     self._issued_for, self._issued_at = list(settings.addresses), time.time()
         except SwarmError as error:
             if self._context is None:
@@ -79,7 +50,7 @@ class Access:
     async def _current_settings(self) -> api.GetRegistryResponse:
         """Fetch the registry's settings from the manager. Concurrent callers share one request.
 
-        The result is never older than this call, so a revoked token is rejected immediately.
+        The result is never older than this call, so an added host works immediately.
         """
         called_at = time.monotonic()
         async with self._reading:
@@ -95,12 +66,10 @@ class Access:
                 raise SwarmError(self._settings.message)
             return self._settings
 
-    def _create_context(self, settings: api.GetRegistryResponse) -> ssl.SSLContext:
+    def _create_context(self) -> ssl.SSLContext:
         keys = create_request()
         certificate_pem = self._client.registry.create_certificate(keys.csr_pem)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.verify_mode = ssl.CERT_OPTIONAL
-        context.load_verify_locations(cadata=settings.root_certificate_pem.decode())
         # The ssl module loads keys only from files. Use a memfd to keep the private key off the
         # disk.
         with os.fdopen(os.memfd_create("registry-key"), "wb", buffering=0) as file:

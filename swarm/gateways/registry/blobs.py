@@ -30,9 +30,14 @@ _UPLOAD_KEPT_S = 3600.0
 _BLOB_KEPT_S = 24 * 3600.0
 
 
+def upload_key(user_id: str, upload_id: str) -> str:
+    return f"{user_id}-{upload_id}"
+
+
 class Blobs:
     """Finds blobs and manages blob uploads.
 
+    An upload is found by its `upload_key`, so no request can reach another user's upload.
     Methods raise RequestError if a request is invalid, and OSError if the disk is full or failing.
     """
 
@@ -57,27 +62,27 @@ class Blobs:
     def is_stored(self, digest: str) -> bool:
         return self._stored.has_blob(digest)
 
-    def start_upload(self) -> str:
+    def start_upload(self, user_id: str) -> str:
         """Create an empty upload, and return its id."""
         make_folder(self._uploads)
-        if sum(1 for _ in self._uploads.iterdir()) >= REGISTRY_UPLOADS_MAX:
+        if sum(1 for _ in self._uploads.glob(upload_key(user_id, "*"))) >= REGISTRY_UPLOADS_MAX:
             raise RequestError("TOOMANYREQUESTS", "Too many uploads are unfinished. Try later.")
         upload_id = secrets.token_hex(16)
-        (self._uploads / upload_id).touch()
+        (self._uploads / upload_key(user_id, upload_id)).touch()
         return upload_id
 
-    def upload_bytes(self, upload_id: str) -> int:
+    def upload_bytes(self, key: str) -> int:
         try:
-            return (self._uploads / upload_id).stat().st_size
+            return (self._uploads / key).stat().st_size
         except FileNotFoundError:
             raise RequestError(
                 "BLOB_UPLOAD_UNKNOWN", "This manager has no such upload. Push again."
             ) from None
 
-    async def append(self, upload_id: str, offset: int | None, data: AsyncIterator[bytes]) -> None:
+    async def append(self, key: str, offset: int | None, data: AsyncIterator[bytes]) -> None:
         """Add data to an upload. If `offset` is given, it must be the upload's current size."""
-        with self._exclusive(upload_id) as path:
-            size = self.upload_bytes(upload_id)
+        with self._exclusive(key) as path:
+            size = self.upload_bytes(key)
             if offset not in (None, size):
                 raise RequestError("RANGE_INVALID", f"The upload continues at byte {size}.")
             try:
@@ -92,16 +97,16 @@ class Blobs:
                 path.unlink(missing_ok=True)  # Clients start over, and the space may be needed.
                 raise
 
-    async def finish_upload(self, upload_id: str, digest: str) -> None:
+    async def finish_upload(self, key: str, digest: str) -> None:
         """Verify an upload against `digest`, sync it to disk and store it as a blob."""
-        with self._exclusive(upload_id) as path:
+        with self._exclusive(key) as path:
             try:
                 await asyncio.to_thread(self._keep_verified, path, digest)
             finally:
                 path.unlink(missing_ok=True)
 
-    def cancel_upload(self, upload_id: str) -> None:
-        with self._exclusive(upload_id) as path:
+    def cancel_upload(self, key: str) -> None:
+        with self._exclusive(key) as path:
             path.unlink()
 
     def write(self, content: bytes) -> str:
@@ -134,13 +139,13 @@ class Blobs:
         fsync_folder(target.parent)
 
     @contextmanager
-    def _exclusive(self, upload_id: str) -> Generator[Path]:
+    def _exclusive(self, key: str) -> Generator[Path]:
         """Lock an upload and yield its file, so that no other request can change it meanwhile."""
-        self.upload_bytes(upload_id)
-        if upload_id in self._busy_uploads:
+        self.upload_bytes(key)
+        if key in self._busy_uploads:
             raise RequestError("BLOB_UPLOAD_INVALID", "Another request is using this upload.")
-        self._busy_uploads.add(upload_id)
+        self._busy_uploads.add(key)
         try:
-            yield self._uploads / upload_id
+            yield self._uploads / key
         finally:
-            self._busy_uploads.remove(upload_id)
+            self._busy_uploads.remove(key)

@@ -2,7 +2,7 @@
 
 A pushed image is imported in the same way as with `swarmctl image load`. The client gets its
 response only after the agent has synced the image to disk and the managers have committed its name.
-All methods block.
+All methods block, and make their calls with the client of the user who has asked.
 """
 
 from __future__ import annotations
@@ -61,28 +61,27 @@ class Manifest:
 
 
 class Images:
-    def __init__(self, client: Client, blobs: Blobs) -> None:
-        self._client = client
+    def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
         # Images are added one at a time, because adding one deletes its staged blobs, which a
         # concurrent push may also need.
         self._adding = threading.Lock()
 
-    def tags(self, repository: Reference) -> list[str]:
-        names = (name.rpartition(":") for row in self._client.images.list() for name in row.names)
+    def tags(self, client: Client, repository: Reference) -> list[str]:
+        names = (name.rpartition(":") for row in client.images.list() for name in row.names)
         return sorted(tag for name, _, tag in names if name == repository.familiar_name)
 
-    def find(self, image: Reference) -> Manifest:
+    def find(self, client: Client, image: Reference) -> Manifest:
         """Return an image's manifest. If only other nodes have the image, fetch it first."""
         try:
-            digest = self._client.images.fetch(image.familiar).id
+            digest = client.images.fetch(image.familiar).id
         except NotFoundError:
             digest = image.digest  # The manifest may be one platform of an index.
         if not digest or self._blobs.find(digest) is None:
             raise RequestError("MANIFEST_UNKNOWN", f"The cluster has no image {image.familiar}.")
         return self._read(digest)
 
-    def add(self, image: Reference, content: bytes) -> str:
+    def add(self, client: Client, image: Reference, content: bytes) -> str:
         """Store a manifest whose blobs have been uploaded, and return its digest."""
         manifest = Manifest.parse(content)
         if image.digest not in ("", manifest.digest):
@@ -95,12 +94,12 @@ class Images:
             # An untagged artifact, such as an attestation, isn't loaded now. It stays staged until
             # the client pushes the index that refers to it.
             if manifest.is_image:
-                self._load(image.familiar if image.tag else "", manifest, inner)
+                self._load(client, image.familiar if image.tag else "", manifest, inner)
         if inner:
             # The client first pushed each platform's manifest as an untagged image. The index now
             # refers to those manifests, so the separate images can be removed.
             ids = [one.digest for one in inner]
-            self._client.images.prune(api.PruneImagesRequest(image_ids=ids, detach=True))
+            client.images.prune(api.PruneImagesRequest(image_ids=ids, detach=True))
         return manifest.digest
 
     def _check_children(self, manifest: Manifest) -> list[Manifest]:
@@ -137,7 +136,7 @@ class Images:
             raise RequestError("MANIFEST_BLOB_UNKNOWN", f"Blob {digest} was removed. Push again.")
         return file.open("rb")
 
-    def _load(self, name: str, manifest: Manifest, inner: list[Manifest]) -> None:
+    def _load(self, client: Client, name: str, manifest: Manifest, inner: list[Manifest]) -> None:
         """Load the image into the cluster as an OCI archive. Omit blobs that the node has."""
         manifests = [manifest, *inner]
         children = {digest for one in manifests for digest in one.children}
@@ -151,7 +150,7 @@ class Images:
         }
         pieces = self._archive({"schemaVersion": 2, "manifests": [descriptor]}, sorted(sent))
         try:
-            self._client.images.load(api.LoadImageRequest(data=piece) for piece in pieces)
+            client.images.load(api.LoadImageRequest(data=piece) for piece in pieces)
         except SwarmError as error:
             cause = error.__cause__
             if isinstance(cause, CallError) and cause.code is StatusCode.INVALID_ARGUMENT:

@@ -6,7 +6,6 @@ See docs/decisions/0026-a-registry-in-front-of-the-image-store.md.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,7 +15,7 @@ from swarm.client import Client
 from swarm.client.endpoints import Endpoint
 from swarm.gateways.registry.access import Access
 from swarm.gateways.registry.blobs import Blobs
-from swarm.gateways.registry.images import Images
+from swarm.gateways.registry.logins import Logins
 from swarm.gateways.registry.server import Server
 from swarm.host.sockets.activation import run_activated
 from swarm.host.sockets.http_server import serve_http
@@ -32,8 +31,7 @@ async def serve(listening: socket.socket, arguments: Sequence[str], stop: asynci
     swarmd = Endpoint(f"unix://{swarmd_socket}", f"unix:{swarmd_socket}", is_unix=True)
     client = Client([swarmd], deadline_s=_MANAGER_TIMEOUT_S)
     access, blobs = Access(client), Blobs(Path(worker_folder))
-    app = Server(access, blobs, Images(client, blobs)).app
-    logging.getLogger("swarm.gateways.registry").setLevel(logging.INFO)
+    app = Server(Logins(client), blobs).app
     async with serve_http(app, listening, HTTPS_FROM_STRANGERS, tls_context=access.tls_context):
         while not stop.is_set():
             await blobs.remove_abandoned()

@@ -6,7 +6,6 @@ All repositories share their blobs. Nothing can be deleted here, so a token can'
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -15,17 +14,16 @@ from typing import TypeVar
 
 from aiohttp import web
 
-from swarm.client import SwarmError
-from swarm.gateways.registry.access import Access
-from swarm.gateways.registry.blobs import Blobs
+from swarm.client import InvalidTokenError, RefusedError, SwarmError
+from swarm.gateways.registry.blobs import Blobs, upload_key
 from swarm.gateways.registry.errors import RequestError
 from swarm.gateways.registry.images import Images
+from swarm.gateways.registry.logins import Logins, User, password_of
 from swarm.host.disk import FatalDiskError
 from swarm.host.sockets.http_server import trust_client
 from swarm.images.layout import COPY_BYTES, MANIFEST_BYTES_MAX
 from swarm.model.reference import InvalidReference, Reference, parse
 
-log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 # A request fails if its body makes no progress for this long.
@@ -35,18 +33,20 @@ _IMAGE_THREADS = 32
 _REPOSITORY = "/v2/{name:.+}"
 _UPLOAD = _REPOSITORY + "/blobs/uploads/{id:[0-9a-f]{32}}"
 _DIGEST_HEADER = "Docker-Content-Digest"
-_WHO = ContextVar[str]("who")
+_USER = ContextVar[User]("user")
+_READS = ("GET", "HEAD")
 
 
 class Server:
-    def __init__(self, access: Access, blobs: Blobs, images: Images) -> None:
-        self._access = access
+    def __init__(self, logins: Logins, blobs: Blobs) -> None:
+        self._logins = logins
         self._blobs = blobs
-        self._images = images
+        self._images = Images(blobs)
         self._threads = ThreadPoolExecutor(_IMAGE_THREADS)
         self.app = web.Application(middlewares=[self._guard])
         self.app.add_routes(
             [
+                web.get("/token", self._get_token),
                 web.get("/v2/", self._ping),
                 web.get(_REPOSITORY + "/tags/list", self._list_tags),
                 web.get(_REPOSITORY + "/manifests/{version}", self._get_manifest),
@@ -64,32 +64,30 @@ class Server:
     async def _guard(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        """Authenticate every request, and convert errors to the specification's JSON."""
+        """Have the manager admit each request, and convert errors to the specification's JSON."""
         try:
-            _WHO.set(await self._authenticate(request))
-            response = await handler(request)
-        except RequestError as error:
-            response = _error_response(error)
-        except web.HTTPMethodNotAllowed:
-            hint = "The registry can't do this. Remove images with `swarmctl image rm`."
-            response = _error_response(RequestError("UNSUPPORTED", hint))
-        except (SwarmError, OSError, FatalDiskError) as error:
-            why = (error.strerror if isinstance(error, OSError) else "") or str(error)
-            response = _error_response(RequestError("UNAVAILABLE", why))
+            async with self._logins.admit_user(request, _push_name_of(request)) as user:
+                trust_client(request)
+                _USER.set(user)
+                response = await handler(request)
+        except (
+            RequestError,
+            web.HTTPMethodNotAllowed,
+            SwarmError,
+            OSError,
+            FatalDiskError,
+        ) as error:
+            response = _error_response(request, _as_request_error(error))
         response.headers["Docker-Distribution-API-Version"] = "registry/2.0"
         return response
 
-    async def _authenticate(self, request: web.Request) -> str:
-        tls = request.get_extra_info("ssl_object")
-        certificate = tls.getpeercert(binary_form=True) if tls else None
-        try:
-            who = await self._access.authenticate(
-                certificate, request.headers.get("Authorization", "")
-            )
-        except SwarmError:
-            raise RequestError("UNAVAILABLE", "This manager can't reach its leader.") from None
-        trust_client(request)
-        return who
+    async def _get_token(self, request: web.Request) -> web.Response:
+        """Return the password as a bearer token.
+
+        `docker login` shows why a login has failed only if the error comes from such an address.
+        """
+        headers = {"Cache-Control": "no-store"}
+        return web.json_response({"token": password_of(request)}, headers=headers)
 
     async def _ping(self, _request: web.Request) -> web.Response:
         return web.json_response({})
@@ -116,7 +114,6 @@ class Server:
             if len(content) > MANIFEST_BYTES_MAX:
                 raise RequestError("SIZE_INVALID", "The manifest is larger than 1 MiB.")
         digest = await self._in_thread(self._images.add, image, bytes(content))
-        log.info("%s pushed %s (%s)", _WHO.get(), image.familiar, digest)
         return _created(request, "manifests", digest)
 
     async def _get_blob(self, request: web.Request) -> web.FileResponse:
@@ -127,11 +124,10 @@ class Server:
         return web.FileResponse(file, COPY_BYTES, headers={_DIGEST_HEADER: digest})
 
     async def _start_upload(self, request: web.Request) -> web.Response:
-        _reference_of(request)
         mounted = request.query.get("mount")
         if mounted and self._blobs.find(mounted):
             return _created(request, "blobs", mounted)
-        upload_id = self._blobs.start_upload()
+        upload_id = self._blobs.start_upload(_USER.get().id)
         if "digest" in request.query:
             return await self._finish_upload(request, upload_id)
         return self._upload_status(request, upload_id, 202)
@@ -140,32 +136,48 @@ class Server:
         return self._upload_status(request, request.match_info["id"], 204)
 
     async def _patch_upload(self, request: web.Request) -> web.Response:
-        await self._blobs.append(request.match_info["id"], _offset_of(request), _body_of(request))
+        await self._blobs.append(
+            _own_upload(request.match_info["id"]), _offset_of(request), _body_of(request)
+        )
         return self._upload_status(request, request.match_info["id"], 202)
 
     async def _put_upload(self, request: web.Request) -> web.Response:
         return await self._finish_upload(request, request.match_info["id"])
 
     async def _delete_upload(self, request: web.Request) -> web.Response:
-        self._blobs.cancel_upload(request.match_info["id"])
+        self._blobs.cancel_upload(_own_upload(request.match_info["id"]))
         return web.Response(status=204)
 
     async def _finish_upload(self, request: web.Request, upload_id: str) -> web.Response:
         digest = request.query.get("digest", "")
-        await self._blobs.append(upload_id, _offset_of(request), _body_of(request))
-        await self._blobs.finish_upload(upload_id, digest)
+        await self._blobs.append(_own_upload(upload_id), _offset_of(request), _body_of(request))
+        await self._blobs.finish_upload(_own_upload(upload_id), digest)
         return _created(request, "blobs", digest)
 
     def _upload_status(self, request: web.Request, upload_id: str, status: int) -> web.Response:
         headers = {
             "Location": f"{_path_of(request)}/blobs/uploads/{upload_id}",
-            "Range": f"0-{max(0, self._blobs.upload_bytes(upload_id) - 1)}",
+            "Range": f"0-{max(0, self._blobs.upload_bytes(_own_upload(upload_id)) - 1)}",
             "Docker-Upload-UUID": upload_id,
         }
         return web.Response(status=status, headers=headers)
 
     async def _in_thread(self, work: Callable[..., T], *arguments: object) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
+        """Call a method of `Images` with the user's client."""
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._threads, work, _USER.get().client, *arguments)
+
+
+def _own_upload(upload_id: str) -> str:
+    return upload_key(_USER.get().id, upload_id)
+
+
+def _push_name_of(request: web.Request) -> str:
+    """Return the name under which a request writes, or "" if it only reads or has no route."""
+    if request.method in _READS or "name" not in request.match_info:
+        return ""
+    image = _reference_of(request)
+    return image.familiar if image.tag else image.familiar_name
 
 
 def _reference_of(request: web.Request) -> Reference:
@@ -203,7 +215,25 @@ def _created(request: web.Request, kind: str, digest: str) -> web.Response:
     return web.Response(status=201, headers=headers)
 
 
-def _error_response(error: RequestError) -> web.Response:
-    challenge = {"WWW-Authenticate": 'Basic realm="swarm"'} if error.code == "UNAUTHORIZED" else {}
+def _as_request_error(error: Exception) -> RequestError:
+    match error:
+        case RequestError():
+            return error
+        case web.HTTPMethodNotAllowed():
+            hint = "The registry can't do this. Remove images with `swarmctl image rm`."
+            return RequestError("UNSUPPORTED", hint)
+        case InvalidTokenError():
+            return RequestError("UNAUTHORIZED", error.reason)
+        case RefusedError():
+            return RequestError("DENIED", error.reason)
+        case _:
+            return RequestError("UNAVAILABLE", getattr(error, "strerror", "") or str(error))
+
+
+def _error_response(request: web.Request, error: RequestError) -> web.Response:
     body = {"errors": [{"code": error.code, "message": str(error)}]}
-    return web.json_response(body, status=error.status, headers=challenge)
+    response = web.json_response(body, status=error.status)
+    if error.code == "UNAUTHORIZED":
+        realm = f"https://{request.host}/token"
+        response.headers["WWW-Authenticate"] = f'Bearer realm="{realm}",service="swarm"'
+    return response

@@ -39,6 +39,8 @@ _BUFFER = memoryview(bytearray(256 << 10))
 _UNTRUSTED_READ_BYTES = 4 << 10
 # The event loop reports nothing more about a socket once its client has stopped sending.
 _HALF_CLOSED_POLL_S = 0.2
+# With 64 connections of strangers ahead of it, a real login waits about a second.
+_LOGIN_INTERVAL_S = 0.02
 _CLIENT_ERRORS = (HttpProcessingError, web.RequestPayloadError, UnicodeError, ConnectionError)
 
 TlsContext = Callable[[], Awaitable[ssl.SSLContext]]
@@ -84,6 +86,20 @@ async def serve_http(
 def trust_client(request: web.Request) -> None:
     """Lift the limits of the request's connection. The application must limit it from now on."""
     cast("_Connection", request.protocol).lift_limits()
+
+
+class LoginThrottle:
+    """Spaces out the checks of strangers' passwords, because each one costs a call to a manager."""
+
+    def __init__(self) -> None:
+        self._turn = asyncio.Lock()
+
+    async def wait_turn(self, request: web.Request) -> None:
+        """Raise ConnectionError if the client has left, so that the queue can't grow forever."""
+        async with self._turn:
+            if request.transport is None:
+                raise ConnectionError("The client has left.")
+            await asyncio.sleep(_LOGIN_INTERVAL_S)
 
 
 async def _prepare_response(request: web.Request, response: web.StreamResponse) -> None:

@@ -1,6 +1,5 @@
 """Control API methods for the cluster's registry. Its server is `swarm.gateways.registry`."""
 
-import time
 from datetime import UTC, datetime
 
 from swarm import api
@@ -19,7 +18,6 @@ class RegistryMethods(ControlRequests):
         cluster = self.require_cluster()
         return api.GetRegistryResponse(
             addresses=registry.addresses(self.store),
-            tokens=cluster.registry.tokens,
             root_certificate_pem=cluster.root_certificate_pem,
         )
 
@@ -28,11 +26,15 @@ class RegistryMethods(ControlRequests):
         self, request: api.UpdateRegistryRequest, caller: api.Caller
     ) -> api.UpdateRegistryResponse:
         await self.commit(
-            caller,
-            request.request_id,
-            lambda: registry.update(self.store, request, time.time_ns(), caller.who),
+            caller, request.request_id, lambda: registry.update(self.store, request, caller.who)
         )
         return api.UpdateRegistryResponse()
+
+    async def CheckRegistryAccess(
+        self, request: api.CheckRegistryAccessRequest, context: CallContext
+    ) -> api.CheckRegistryAccessResponse:
+        """Return the caller. `rights.check_call` has already made the decision."""
+        return api.CheckRegistryAccessResponse(caller=context.caller)
 
     async def CreateRegistryCertificate(
         self, request: api.CreateRegistryCertificateRequest, context: CallContext

@@ -1,4 +1,4 @@
-"""The addresses and tokens of the cluster's registry."""
+"""The addresses of the cluster's registry."""
 
 import re
 from contextlib import suppress
@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
-from swarm.model.limits import REGISTRY_HOSTS_MAX, REGISTRY_TOKENS_MAX
+from swarm.model.limits import REGISTRY_HOSTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import registry_port
 
@@ -16,8 +16,6 @@ from swarm.model.networks import registry_port
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1")
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _DNS_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
-_TOKEN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
-_DIGEST_BYTES = 32
 
 
 def addresses(view: View) -> list[str]:
@@ -60,29 +58,14 @@ def is_own(view: View, image: str) -> bool:
     return without_address(view, image) != image
 
 
-def update(
-    view: View, request: api.UpdateRegistryRequest, now_ns: int, who: str
-) -> api.Transaction:
-    """Build a transaction that adds or removes the registry's hosts and tokens.
+def update(view: View, request: api.UpdateRegistryRequest, who: str) -> api.Transaction:
+    """Build a transaction that adds or removes the registry's hosts.
 
-    Raise InvalidRequest if a host or token is invalid or unknown, if a token's name is taken, or if
-    a limit is exceeded.
+    Raise InvalidRequest if a host is invalid or unknown, or if there would be too many.
     """
     cluster = view.cluster()
     assert cluster is not None, "a leader has the cluster's row"
-    changed = copy_with(cluster)
-    _update_hosts(changed.registry, request)
-    for name in request.remove_tokens:
-        _remove_token(changed.registry, name)
-    if request.HasField("add_token"):
-        name, digest = request.add_token.name, request.add_token.digest
-        token = api.RegistryToken(name=name, digest=digest, who=who, created_at_ns=now_ns)
-        _add_token(changed.registry, token)
-    return objects.replace(changed, who)
-
-
-def _update_hosts(settings: api.RegistrySettings, request: api.UpdateRegistryRequest) -> None:
-    hosts = dict.fromkeys(settings.hosts)
+    hosts = dict.fromkeys(cluster.registry.hosts)
     for text in request.remove_hosts:
         if _normal_host(text) not in hosts:
             raise InvalidRequest(f"host {text[:64]} not found", ErrorCode.NOT_FOUND)
@@ -95,32 +78,9 @@ def _update_hosts(settings: api.RegistrySettings, request: api.UpdateRegistryReq
         hosts[_normal_host(text)] = None
     if len(hosts) > REGISTRY_HOSTS_MAX:
         raise InvalidRequest(f"the registry can have at most {REGISTRY_HOSTS_MAX} added hosts")
-    settings.hosts[:] = hosts
-
-
-def _remove_token(settings: api.RegistrySettings, name: str) -> None:
-    token = next((token for token in settings.tokens if token.name == name), None)
-    if token is None:
-        raise InvalidRequest(f"token {name[:64]} not found", ErrorCode.NOT_FOUND)
-    settings.tokens.remove(token)
-
-
-def _add_token(settings: api.RegistrySettings, token: api.RegistryToken) -> None:
-    if not _TOKEN_NAME.fullmatch(token.name):
-        raise InvalidRequest(
-            f"Invalid token name {token.name[:64]!r}. Use 1 to 64 letters, digits or one of "
-            "_.@- and start with a letter or digit."
-        )
-    if len(token.digest) != _DIGEST_BYTES:
-        raise InvalidRequest("a token's digest must be a SHA-256 digest")
-    if any(other.name == token.name for other in settings.tokens):
-        raise InvalidRequest(
-            f"token {token.name} already exists. Replace it with --rotate.",
-            ErrorCode.ALREADY_EXISTS,
-        )
-    if len(settings.tokens) >= REGISTRY_TOKENS_MAX:
-        raise InvalidRequest(f"the registry can have at most {REGISTRY_TOKENS_MAX} tokens")
-    settings.tokens.append(token)
+    changed = copy_with(cluster)
+    changed.registry.hosts[:] = hosts
+    return objects.replace(changed, who)
 
 
 def _normal_host(text: str) -> str:

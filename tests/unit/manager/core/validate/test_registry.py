@@ -1,4 +1,4 @@
-"""Tests for the addresses and tokens of the cluster's registry, and for the names of its images."""
+"""Tests for the addresses of the cluster's registry, and for the names of its images."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def commit(store: Store, *transactions: api.Transaction) -> None:
 
 
 def update(store: Store, **changes: object) -> None:
-    commit(store, registry.update(store, api.UpdateRegistryRequest(**changes), 1, "ann"))
+    commit(store, registry.update(store, api.UpdateRegistryRequest(**changes), "ann"))
 
 
 @pytest.fixture
@@ -56,14 +56,9 @@ def test_every_address_of_the_registry_names_the_same_image(store: Store) -> Non
         {"add_hosts": ["fe80::1%$(id)"]},
         {"add_hosts": [f"h{number}" for number in range(REGISTRY_HOSTS_MAX + 1)]},
         {"remove_hosts": ["unknown"]},
-        {"remove_tokens": ["ci", "unknown"]},
-        {"add_token": api.RegistryToken(name="ci", digest=bytes(32))},
-        {"add_token": api.RegistryToken(name="a:b", digest=bytes(32))},
-        {"add_token": api.RegistryToken(name="short", digest=b"")},
     ],
 )
 def test_invalid_change_is_refused(store: Store, changes: dict[str, object]) -> None:
-    update(store, add_token=api.RegistryToken(name="ci", digest=bytes(32)))
     with pytest.raises(InvalidRequest):
         update(store, **changes)
 
