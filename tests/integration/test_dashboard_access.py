@@ -3,27 +3,33 @@
 import asyncio
 import json
 import re
+import ssl
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import aiohttp
 import pytest
 
-from swarm.gateways.dashboard.methods import METHODS
 from swarm.gateways.dashboard.server import TABS_MAX
 from swarm.gateways.dashboard.tab import CALLS_PER_TAB_MAX, WINDOW_BYTES
-from swarm.manager.api.authorization import CONTROL_METHODS
-from tests.support.dashboards import run_dashboard
+from tests.support.dashboards import run_dashboard, write_certificate
+from tests.support.users import create_user
 
 PASSWORD = "hunter2-marker"
-TEAM = ("--user-header", "X-User", "--proxy", "127.0.0.1/32", "--admins", "anna,ben")
+TEAM = ("--user-header", "X-User", "--proxy", "127.0.0.1/32")
+SCALE = {"kind": "scale", "id": "shop_web", "replicas": 2}
 
 
 @pytest.fixture
-def web(cluster):
-    """Create a service with a long log, and with the password wherever a user can put it."""
+def tokens(cluster):
+    """Create a service of anna's stack with a long log and a password. Return tokens by user."""
     command = ("sh", "-c", f"seq 300000; exec sleep 1000 # {PASSWORD}")
-    cluster.do("service", "create", "--name=web", "--update-monitor=1ms", "swarm/demo", *command)
-    cluster.do("service", "update", f"--env-add=A={PASSWORD}", f"--label-add=b={PASSWORD}", "web")
+    flags = ("--name=shop_web", "--update-monitor=1ms", "--network=none")
+    cluster.do("service", "create", *flags, "swarm/demo", *command)
+    cluster.do("service", "update", f"--env-add=A={PASSWORD}", "shop_web")
+    yield {"anna": create_user(cluster, "anna", "shop"), "ben": create_user(cluster, "ben", "blog")}
+    with cluster.connect() as client:
+        for user in client.users.list():
+            client.users.remove(user.id)
 
 
 @pytest.fixture
@@ -49,15 +55,32 @@ async def call(socket, method, request):
     """Make a call, and return its first reply after waiting for its last."""
     call.last_id = getattr(call, "last_id", 0) + 1
     await socket.send_json({"id": call.last_id, "call": method, "request": request})
-    replies = [await socket.receive_json()]
-    while "item" in replies[-1]:
-        replies.append(await socket.receive_json())
+    replies = []
+    while not replies or "item" in replies[-1]:
+        if (reply := await socket.receive_json())["id"] == call.last_id:
+            replies.append(reply)
     return replies[0]
 
 
-async def test_login_needs_code_cookie_key_host_and_origin(cluster, web, http):
+async def watch_until(socket, text):
+    """Return all rows that a new watch sends, up to the first message with this text."""
+    await socket.send_json({"id": 0, "call": "Watch"})
+    seen = ""
+    while text not in seen:
+        seen += await socket.receive_str()
+    await socket.send_json({"id": 0, "cancel": True})
+    return seen
+
+
+async def wait_until_closed(socket):
+    async with asyncio.timeout(60):
+        async for _ in socket:
+            pass
+
+
+async def test_login_needs_code_cookie_key_host_and_origin(cluster, tokens, http):
     with run_dashboard(cluster.environment()) as dashboard:
-        for path in ("/", "/services/web", "/static/app.js", "/socket", "/login", "/login?code=x"):
+        for path in ("/socket", "/login", "/login?code=x"):
             assert await status_of(http, dashboard.url + path) == 403
         assert await status_of(http, dashboard.link, Host="evil.example") == 403
         async with http.get(dashboard.link) as response:
@@ -81,58 +104,116 @@ async def test_login_needs_code_cookie_key_host_and_origin(cluster, web, http):
         assert await status_of(http, f"{dashboard.url}/socket", Cookie=cookie) == 403
         assert await status_of(http, f"{dashboard.url}/socket?key={key}") == 403
         async with open_tab(http, dashboard, key, Cookie=cookie) as socket:
-            assert PASSWORD in str(await call(socket, "History", {"reference": "web"}))
+            assert PASSWORD in str(await call(socket, "History", {"reference": "shop_web"}))
 
 
-async def test_read_only_refuses_changes_and_shows_no_values(cluster, web, http):
-    looks = {
-        "Explain": {"service": "web"},
-        "History": {"reference": "web"},
-        "Stats": {"node": cluster.do("node", "ls", "--quiet").split()[0]},
-        "Events": {"sinceNs": "1"},
-        "Watch": {},
+async def test_token_logs_in_over_tls_until_logout_or_removal(cluster, tokens, tmp_path):
+    async def log_in(token):
+        async with http.post(f"{dashboard.url}/session", data=token, headers=origin) as response:
+            if not response.ok:
+                return await response.text()
+            cookie, *attributes = response.headers["Set-Cookie"].split("; ")
+            assert {"HttpOnly", "SameSite=Strict", "Secure"} <= set(attributes)
+            return {"key": (await response.json())["key"], "Cookie": cookie}
+
+    async def ask(method, session):
+        url = f"{dashboard.url}/session?key={session['key']}"
+        async with http.request(method, url, headers={"Cookie": session["Cookie"]}) as response:
+            return await response.text()
+
+    with run_dashboard(cluster.environment(), *write_certificate(tmp_path)) as dashboard:
+        write_certificate(tmp_path)  # A renewal needs no restart.
+        assert "code" not in dashboard.link
+        origin, trust = (
+            {"Origin": dashboard.url},
+            ssl.create_default_context(cafile=tmp_path / "ca.pem"),
+        )
+        connector, cookies = aiohttp.TCPConnector(ssl=trust), aiohttp.DummyCookieJar()
+        async with aiohttp.ClientSession(connector=connector, cookie_jar=cookies) as http:
+            assert "damaged" in await log_in(tokens["anna"][:-9])
+            anna, ben = await log_in(tokens["anna"]), await log_in(tokens["ben"])
+            assert "aren't logged in" in await ask("GET", {**ben, "key": anna["key"]})
+            async with (
+                open_tab(http, dashboard, **anna) as own,
+                open_tab(http, dashboard, **ben) as other,
+            ):
+                assert '"name":"anna"' in await watch_until(own, "shop_web")
+                assert '"name":"ben"' in await watch_until(other, "shop_web")
+                assert "item" in await call(own, "Plan", SCALE)
+                assert "User ben may not" in (await call(other, "Plan", SCALE))["error"]
+
+                await ask("DELETE", ben)
+                await other.send_json({"id": -1, "call": "Watch"})
+                assert all(message.json()["id"] != -1 for message in [m async for m in other])
+                cluster.do("user", "rm", "anna")
+                await wait_until_closed(own)
+            assert "aren't logged in" in await ask("GET", ben)
+            assert "revoked" in await ask("GET", anna)
+            assert "revoked" in await log_in(tokens["anna"])
+
+
+@pytest.mark.parametrize("who", ["guest", "ben"])
+async def test_guest_and_own_token_get_only_their_rights(cluster, tokens, http, who):
+    environment = cluster.environment() | ({"SWARM_TOKEN": tokens[who]} if who in tokens else {})
+    calls = {
+        "Explain": {"service": "shop_web"},
+        "History": {"reference": "shop_web"},
+        "ServiceLogs": {"references": ["shop_web"], "options": {"stdout": True, "tail": 1}},
+        "Attach": {"reference": next(iter(cluster.running("shop_web")))},
+        "Drill": {"node": "worker-1"},
+        "Plan": {"kind": "deploy", "name": "shop", "text": "services: {a: {image: swarm/demo}}"},
     }
-    with run_dashboard(cluster.environment(), "--read-only") as dashboard:
-        async with open_tab(http, dashboard) as socket:
-            for method in {*CONTROL_METHODS, *METHODS} - looks.keys():
-                reply = await call(socket, method, {"kind": "remove", "id": "web"})
-                assert re.search("only look|no such method", reply["error"]), method
-        for method, request in looks.items():
-            async with open_tab(http, dashboard) as socket:
-                await socket.send_json({"id": 1, "call": method, "request": request})
-                seen = ""
-                while not re.search("web|differences|taskId", seen):
-                    seen += json.dumps((await socket.receive_json())["item"])
-                assert PASSWORD not in seen, method
+    with run_dashboard(environment, *(() if who in tokens else ("--read-only",))) as dashboard:
+        async with http.get(dashboard.link) as response:
+            cookie = response.headers.get("Set-Cookie", "").partition(";")[0]
+            key = "".join(re.findall(r'#key=([^"]+)', await response.text()))
+        async with open_tab(http, dashboard, key, Cookie=cookie) as socket:
+            seen = await watch_until(socket, "shop_web")
+            replies = {method: await call(socket, method, calls[method]) for method in calls}
+            assert "no such method" in (await call(socket, "GetService", {}))["error"]
+    assert PASSWORD not in f"{seen} {replies}"
+    for method in ("ServiceLogs", "Attach", "Drill", "Plan"):
+        assert replies[method]["isRefused"], replies[method]
+        assert who in replies[method]["error"]
 
 
-async def test_team_changes_are_recorded_under_the_users_name(cluster, web, http):
-    scale = {"kind": "scale", "id": "web", "replicas": 2}
+async def test_proxys_names_get_the_rights_of_their_users(cluster, tokens, http):
     with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         assert await status_of(http, dashboard.url) == 403
         async with open_tab(http, dashboard, **{"X-User": "carl"}) as socket:
-            assert "only look" in (await call(socket, "Plan", scale))["error"]
-        async with open_tab(http, dashboard, **{"X-User": "anna"}) as socket:
-            plan = (await call(socket, "Plan", scale))["item"]
+            assert "User carl may not" in (await call(socket, "Plan", SCALE))["error"]
+        headers = {"X-User": "anna", "X-Forwarded-For": "203.0.113.7"}
+        async with open_tab(http, dashboard, **headers) as socket:
+            plan = (await call(socket, "Plan", SCALE))["item"]
             assert "expired" in (await call(socket, "Apply", {"plan": "another"}))["error"]
             assert "item" in await call(socket, "Apply", {"plan": plan["ID"]})
-    assert re.fullmatch(
-        r"(\S+|uid \d+) for anna", cluster.rows("history", "service", "web")[0]["CreatedBy"]
-    )
+            await socket.send_json({"id": 0, "call": "Audit", "request": {"sinceNs": "1"}})
+            record = (await socket.receive_json())["item"]["records"][-1]
+            assert (record["User"], record["From"]) == ("anna", "203.0.113.7")
+
+        # All guests share one limit, so they can't lock a user out.
+        async with AsyncExitStack() as tabs:
+            for number in range(TABS_MAX):
+                guest = {"X-User": f"guest-{number}"}
+                socket = await tabs.enter_async_context(open_tab(http, dashboard, **guest))
+            assert "malformed" in (await call(socket, "Stats", {}))["error"]
+            assert await status_of(http, f"{dashboard.url}/socket", **{"X-User": "carl"}) == 503
+            await tabs.enter_async_context(open_tab(http, dashboard, **{"X-User": "anna"}))
 
 
-async def test_tab_cannot_make_the_server_hold_more_than_limits(cluster, web, http):
-    logs = {"references": ["web"], "options": {"tail": -1, "stdout": True}}
+async def test_tab_cannot_make_the_server_hold_more_than_limits(cluster, tokens, http):
+    logs = {"references": ["shop_web"], "options": {"tail": -1, "stdout": True}}
     with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         async with open_tab(http, dashboard, **{"X-User": "anna"}) as socket:
-            for request in (None, [], {"kind": 1}, {"kind": "scale", "id": "web", "replicas": -1}):
+            for request in (None, [], {"kind": 1}, {**SCALE, "replicas": -1}):
                 assert (await call(socket, "Plan", request))["error"] == "The request is malformed."
 
             await socket.send_json({"id": -1, "call": "ServiceLogs", "request": logs})
             sizes = []
             while sum(sizes) < WINDOW_BYTES:
                 sizes.append(len(json.dumps((await socket.receive_json())["item"])))
-            assert "revisions" in (await call(socket, "History", {"reference": "web"}))["item"]
+            await socket.send_json({"id": -2, "call": "Stats", "request": {"node": ""}})
+            assert await socket.receive_json() == {"id": -2, "end": True}
             await socket.send_json({"id": -1, "handled": len(sizes)})
             assert (await socket.receive_json())["id"] == -1
 
@@ -143,30 +224,15 @@ async def test_tab_cannot_make_the_server_hold_more_than_limits(cluster, web, ht
                 pass
             assert reply["id"] == CALLS_PER_TAB_MAX
             await socket.send_str("[")
-            async with asyncio.timeout(60):
-                async for _ in socket:
-                    pass
+            await wait_until_closed(socket)
 
 
-async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(cluster, web, http):
-    with run_dashboard(cluster.environment(), *TEAM) as dashboard:
-        async with AsyncExitStack() as tabs:
-            for _ in range(TABS_MAX):
-                socket = await tabs.enter_async_context(
-                    open_tab(http, dashboard, **{"X-User": "carl"})
-                )
-            assert "malformed" in (await call(socket, "Stats", {}))["error"]
-            assert "end" in await call(socket, "Stats", {"node": ""})
-            assert await status_of(http, f"{dashboard.url}/socket", **{"X-User": "carl"}) == 503
-            await tabs.enter_async_context(open_tab(http, dashboard, **{"X-User": "anna"}))
-
-
-async def test_server_exits_while_a_frozen_tab_has_open_calls(cluster, web, http):
+async def test_server_exits_while_a_frozen_tab_has_open_calls(cluster, tokens, http):
     calls = {
         "Watch": {},
         "Events": {"sinceNs": "1"},
         "ServiceLogs": {
-            "references": ["web"],
+            "references": ["shop_web"],
             "options": {"stdout": True, "follow": True, "tail": 1},
         },
     }
@@ -184,9 +250,9 @@ async def test_server_exits_while_a_frozen_tab_has_open_calls(cluster, web, http
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [
-        (("--listen", "0.0.0.0:0"), "Add --read-only to let everybody look"),
-        (("--user-header", "X-User"), "needs both --user-header and --proxy"),
-        (("--read-only", "--admins", "anna"), "has no admins"),
+        (("--listen", "0.0.0.0:0"), "needs TLS. Add --tls-cert"),
+        (("--user-header", "X-User"), "needs --proxy"),
+        (("--tls-cert", "/dev/null"), "Cannot use the certificate"),
         (("--grafana", "javascript:alert(1)"), "must begin with http://"),
     ],
 )

@@ -7,8 +7,12 @@ import sys
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+
+from swarm.security import certificates
 
 
 @dataclass(frozen=True)
@@ -20,7 +24,7 @@ class Dashboard:
 
     @property
     def url(self) -> str:
-        return f"http://{urlsplit(self.link).netloc}"
+        return "://".join(urlsplit(self.link)[:2])
 
 
 @contextmanager
@@ -43,3 +47,15 @@ def run_dashboard(environment: Mapping[str, str], *flags: str) -> Generator[Dash
     assert (process.returncode, errors) == (0, "The dashboard runs until you press Ctrl-C.\n"), (
         errors
     )
+
+
+def write_certificate(folder: Path) -> tuple[str, ...]:
+    """Write a new certificate for 127.0.0.1, and return the flags for `swarmctl ui`."""
+    now, keys = datetime.now(UTC), certificates.create_request()
+    root = certificates.create_root("c", now=now)
+    pem = certificates.issue_registry_certificate(
+        root, keys.csr_pem, hosts=["127.0.0.1"], cluster_id="c", now=now
+    )
+    for name, content in (("ca", root.certificate_pem), ("cert", pem), ("key", keys.key_pem)):
+        (folder / f"{name}.pem").write_bytes(content)
+    return f"--tls-cert={folder}/cert.pem", f"--tls-key={folder}/key.pem"

@@ -109,6 +109,8 @@ def _set_availability(client: Client, asked: Json) -> Change:
 
 
 def _deploy_stack(client: Client, asked: Json) -> Change:
+    # Reading a file can take long, so the managers first get the chance to refuse a viewer.
+    client.cluster.plan([])
     stack = read_pasted_stack(asked["name"], asked["text"])
     warnings = [*map(str, stack.notes), *resolve_images(client, stack, "always")]
     request = deploy_request(stack, prune=bool(asked.get("prune")))

@@ -1,4 +1,4 @@
-"""Follow the cluster through one manager at a time, and pass its changes to all open tabs."""
+"""Follow the cluster through one manager at a time, and pass its changes to each person's tabs."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from collections.abc import AsyncGenerator
 from itertools import cycle
 
 from swarm import api
-from swarm.client import Client, SwarmError
+from swarm.client import Client, InvalidTokenError, RefusedError, SwarmError
 from swarm.client.errors import UnavailableError
+from swarm.gateways.dashboard.access import GUEST
 from swarm.gateways.dashboard.rows import (
     WATCHED_TABLES,
     Mirror,
@@ -19,8 +20,10 @@ from swarm.gateways.dashboard.rows import (
     drill_row,
     manager_row,
     problem_row,
+    user_row,
 )
-from swarm.gateways.dashboard.threads import iterate_in_thread
+from swarm.gateways.dashboard.threads import call_in_thread, iterate_in_thread
+from swarm.model.acting import Visitor
 from swarm.model.units import NS_PER_MS
 
 # Changes are sent this often. A row that changes several times in between is sent only once.
@@ -33,19 +36,23 @@ _SILENCE_S = 5.0
 # from the others, so we try the next one.
 _LEADERLESS_S = 3.0
 _RECONNECT_PAUSE_S = 0.1
+# Each refusal is recorded in the audit log, so a refused feed tries again less often.
+_REFUSED_PAUSE_S = 10.0
 # The page shows the leaders of the last five minutes. Even an unstable cluster rarely has more.
 _LEADER_CHANGES_KEPT = 200
 
 
 class Feed:
-    """Keeps a copy of the cluster's rows up to date. Call `run` to start it.
+    """Keeps a copy of the rows that one person may see up to date. Call `run` to start it.
 
-    Besides the rows of stored objects, the table "cluster" has four rows. "managers", "problems"
-    and "drill" are the managers' latest reports, and "problem" says why rows may be out of date.
+    Without a `visitor`, it has the rights of `client`. Besides the rows of stored objects, the
+    table "cluster" has five rows. "user", "managers", "problems" and "drill" are the managers'
+    latest reports, and "problem" says why rows may be out of date.
     """
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, client: Client, visitor: Visitor | None = None) -> None:
+        self._client = client.clone(acts_as=visitor)
+        self._visitor = visitor
         self._endpoint = client.endpoints[0]
         self._mirror = Mirror()
         self._backlogs: set[_Backlog] = set()
@@ -53,10 +60,10 @@ class Feed:
         self._leaders: deque[tuple[int, str]] = deque(maxlen=_LEADER_CHANGES_KEPT)
         self._mirror.put_row("cluster", "problem", "Connecting to the managers.")
 
-    def connect(self, acts_for: str) -> Client:
+    def connect(self, visitor: Visitor | None) -> Client:
         """Return a new client that first tries the manager that the feed is following."""
         endpoints = sorted(self._client.endpoints, key=lambda one: one != self._endpoint)
-        return self._client.clone(endpoints, acts_for=acts_for)
+        return self._client.clone(endpoints, acts_as=visitor)
 
     async def subscribe(self) -> AsyncGenerator[str]:
         """Yield JSON messages, first with all rows and then with the rows that have changed."""
@@ -68,13 +75,14 @@ class Feed:
         finally:
             self._backlogs.remove(backlog)
 
-    async def run(self) -> None:
-        """Follow the cluster until cancelled."""
+    async def run(self) -> str:
+        """Follow the cluster until the person's token or user is gone, and return the reason."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._follow_managers())
-            while True:
+            following = tasks.create_task(self._follow_managers())
+            while not following.done():
                 await asyncio.sleep(_BATCH_S)
                 self._publish_changes()
+        return following.result()
 
     def _publish_changes(self) -> None:
         changes = self._mirror.pop_changes()
@@ -83,21 +91,35 @@ class Feed:
             for backlog in self._backlogs:
                 backlog.push_message(message)
 
-    async def _follow_managers(self) -> None:
-        for self._endpoint in cycle(self._client.endpoints):  # noqa: B020
-            with self._client.clone([self._endpoint]) as client:
-                try:
-                    async with asyncio.TaskGroup() as streams:
-                        streams.create_task(self._watch_store(client))
-                        streams.create_task(self._watch_managers(client))
-                        streams.create_task(self._watch_problems(client))
-                except* SwarmError as errors:
-                    self._mirror.put_row(
-                        "cluster", "problem", _describe_problem(errors.exceptions[0])
-                    )
-            await asyncio.sleep(_RECONNECT_PAUSE_S)
+    async def _follow_managers(self) -> str:
+        endpoints = cycle(self._client.endpoints)
+        while True:
+            self._endpoint = next(endpoints)
+            error = await self._follow_manager()
+            # A guest has no token, so the error would be about the dashboard's own.
+            if isinstance(error, InvalidTokenError) and self._visitor != GUEST:
+                return error.reason
+            self._mirror.put_row("cluster", "problem", _describe_problem(error))
+            is_refused = isinstance(error, RefusedError | InvalidTokenError)
+            await asyncio.sleep(_REFUSED_PAUSE_S if is_refused else _RECONNECT_PAUSE_S)
+
+    async def _follow_manager(self) -> BaseException:
+        """Follow one manager until a stream fails, and return the error."""
+        failure: BaseException = SwarmError("")
+        with self._client.clone([self._endpoint]) as client:
+            try:
+                async with asyncio.TaskGroup() as streams:
+                    streams.create_task(self._watch_store(client))
+                    streams.create_task(self._watch_managers(client))
+                    streams.create_task(self._watch_problems(client))
+            except* SwarmError as errors:
+                failure = errors.exceptions[0]
+        return failure
 
     async def _watch_store(self, client: Client) -> None:
+        # If the person's rights change, the manager ends all streams, and we get here again.
+        answer = await call_in_thread(client.users.get_caller)
+        self._mirror.put_row("cluster", "user", user_row(answer.user))
         self._mirror.begin_listing()
         request = api.WatchRequest(tables=WATCHED_TABLES)
         responses = client.follow(lambda stubs: stubs.control.Watch, request, resume=False)
@@ -110,8 +132,7 @@ class Feed:
     async def _watch_problems(self, client: Client) -> None:
         async for response in iterate_in_thread(client.cluster.watch_problems(with_drill=True)):
             self._mirror.put_row("cluster", "problems", list(map(problem_row, response.problems)))
-            if response.HasField("drill"):
-                self._mirror.put_row("cluster", "drill", drill_row(response.drill))
+            self._mirror.put_row("cluster", "drill", drill_row(response.drill))
 
     async def _watch_managers(self, client: Client) -> None:
         """Record the reports on the managers. Raise SwarmError if another manager may know more."""
@@ -178,7 +199,7 @@ def _describe_problem(error: BaseException) -> str:
     """Return the error's message, unless it only quotes gRPC's words for a broken connection."""
     if isinstance(error, UnavailableError):
         return "The connection to the manager was lost."
-    return str(error)
+    return error.reason if isinstance(error, SwarmError) else str(error)
 
 
 def _encode(tables: Tables, *, is_complete: bool) -> str:

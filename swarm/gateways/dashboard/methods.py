@@ -8,7 +8,6 @@ from __future__ import annotations
 import queue
 import secrets
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from google.protobuf.json_format import MessageToDict, ParseDict
@@ -17,47 +16,28 @@ from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.errors import OutdatedPlanError
 from swarm.client.operations.history import author_of, find_differences
-from swarm.client.operations.plans import Difference
-from swarm.gateways.dashboard.access import Visitor
 from swarm.gateways.dashboard.changes import Change, apply_change, plan_change, prepare_change
 from swarm.gateways.dashboard.rows import loss_row
 from swarm.model.docker.json_values import Json
 from swarm.model.units import NS_PER_MS
+from swarm.model.users import record_to_json
 
-# Everybody sees the history of these fields. Other fields may hold passwords, so only admins do.
-_PUBLIC_PATHS = ("ContainerSpec.Image", "Mode.")
-
-
-@dataclass(slots=True)
-class Session:
-    """The state of one browser tab that outlives a call."""
-
-    visitor: Visitor
-    # Maps the id of the tab's latest plan to its change. "Apply" sends exactly this change.
-    change_by_plan: dict[str, Change] = field(default_factory=dict[str, Change])
+# The page keeps as many events.
+_RECORDS_MAX = 5_000
 
 
 class Call(NamedTuple):
     """One call of a method. `inputs` holds the page's later messages, and None when they end."""
 
     client: Client
-    session: Session
+    # Maps the id of the tab's latest plan to its change. "Apply" sends exactly this change.
+    change_by_plan: dict[str, Change]
     request: Json
     inputs: queue.SimpleQueue[Json | None]
 
 
-class Method(NamedTuple):
-    run: Callable[[Call], Iterator[Json]]
-    needs_admin: bool
-
-
 def _explain(call: Call) -> Iterator[Json]:
     answer = call.client.cluster.explain(ParseDict(call.request, api.ExplainRequest()))
-    for placed in answer.placed:
-        # The task's status includes its command line, which the page doesn't need.
-        placed.task.status.ClearField("container")
-    for attempt in (attempt for slot in answer.failing for attempt in slot.attempts):
-        attempt.status.ClearField("container")
     yield MessageToDict(answer, always_print_fields_with_no_presence=True)
 
 
@@ -69,6 +49,14 @@ def _drill(call: Call) -> Iterator[Json]:
 def _follow_events(call: Call) -> Iterator[Json]:
     request = api.EventsRequest(since_ns=int(call.request["sinceNs"]), count_repeats=True)
     yield from map(MessageToDict, call.client.cluster.events(request))
+
+
+def _follow_audit(call: Call) -> Iterator[Json]:
+    request = api.AuditRequest(
+        since_ns=int(call.request["sinceNs"]), tail=_RECORDS_MAX, follow=True
+    )
+    for response in call.client.users.audit(request):
+        yield {"records": list(map(record_to_json, response.records))}
 
 
 def _follow_stats(call: Call) -> Iterator[Json]:
@@ -114,7 +102,7 @@ def _list_history(call: Call) -> Iterator[Json]:
             "createdAt": revision.meta.created_at_ns // NS_PER_MS,
             "author": author_of(revision),
             "differences": [
-                _visible_part(difference, call.session.visitor).to_json()
+                difference.to_json()
                 for difference in (
                     find_differences(specs[number - 1], specs[number]) if number else ()
                 )
@@ -125,21 +113,16 @@ def _list_history(call: Call) -> Iterator[Json]:
     yield {"revisions": rows[::-1]}
 
 
-def _visible_part(difference: Difference, visitor: Visitor) -> Difference:
-    if visitor.is_admin or difference.path.startswith(_PUBLIC_PATHS):
-        return difference
-    return Difference(difference.path, None, None)
-
-
 def _plan(call: Call) -> Iterator[Json]:
     change = prepare_change(call.client, call.request)
     plan = plan_change(call.client, change) | {"ID": secrets.token_hex(8)}
-    call.session.change_by_plan = {plan["ID"]: change}
+    call.change_by_plan.clear()
+    call.change_by_plan[plan["ID"]] = change
     yield plan
 
 
 def _apply(call: Call) -> Iterator[Json]:
-    change = call.session.change_by_plan.pop(call.request["plan"], None)
+    change = call.change_by_plan.pop(call.request["plan"], None)
     if change is None:
         raise SwarmError("The plan has expired. Nothing was changed.")
     try:
@@ -150,14 +133,15 @@ def _apply(call: Call) -> Iterator[Json]:
     yield {}
 
 
-METHODS = {
-    "Explain": Method(_explain, needs_admin=False),
-    "Events": Method(_follow_events, needs_admin=False),
-    "Stats": Method(_follow_stats, needs_admin=False),
-    "History": Method(_list_history, needs_admin=False),
-    "ServiceLogs": Method(_follow_logs, needs_admin=True),
-    "Attach": Method(_attach, needs_admin=True),
-    "Drill": Method(_drill, needs_admin=True),
-    "Plan": Method(_plan, needs_admin=True),
-    "Apply": Method(_apply, needs_admin=True),
+METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
+    "Explain": _explain,
+    "Events": _follow_events,
+    "Audit": _follow_audit,
+    "Stats": _follow_stats,
+    "History": _list_history,
+    "ServiceLogs": _follow_logs,
+    "Attach": _attach,
+    "Drill": _drill,
+    "Plan": _plan,
+    "Apply": _apply,
 }

@@ -1,7 +1,6 @@
 """Turn the cluster's objects into the short rows that the page shows. There is no I/O here.
 
-Every visitor gets the same rows, so they contain no environment variables or commands. Times are
-Unix milliseconds, and 0 means never. static/store.js describes the same rows for the page.
+Times are Unix milliseconds, and 0 means never. static/store.js describes the rows for the page.
 """
 
 from __future__ import annotations
@@ -29,6 +28,7 @@ from swarm.model.schedules import describe_schedule, describe_schedule_problem, 
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_MS, ellipsis
 from swarm.model.updates import describe_canary, writes_data
+from swarm.model.users import role_name
 
 WATCHED_TABLES = (api.TABLE_NODE, api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK)
 # Thousands of tasks may fail with the same long error, so rows hold only its beginning.
@@ -77,6 +77,16 @@ class Mirror:
         """Return the latest state of each row that changed since the previous call."""
         changes, self._changes = self._changes, defaultdict(dict)
         return changes
+
+
+def user_row(user: api.User) -> Json:
+    """Return the rights from which the page chooses its buttons."""
+    return {
+        "name": user.spec.annotations.name,
+        "role": role_name(user.spec.role),
+        "stacks": list(user.spec.stacks),
+        "hasAudit": bool(user.id) or user.spec.role == api.USER_ROLE_ADMIN,
+    }
 
 
 def manager_row(health: api.ManagerHealth) -> Json:

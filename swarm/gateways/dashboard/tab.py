@@ -7,7 +7,8 @@
     {"id":7, "handled":3}                   (the page has handled three more results)
     {"id":7, "cancel":true}                 (the call ends without a reply)
 
-The call "Watch" streams the rows of feed.py. All other calls are listed in methods.py.
+The call "Watch" streams the rows of feed.py. All other calls are listed in methods.py. An
+error has `"isRefused":true` if the managers don't allow the call, so that the page won't repeat it.
 """
 
 from __future__ import annotations
@@ -17,17 +18,19 @@ import json
 import logging
 import queue
 from collections import deque
-from collections.abc import AsyncGenerator
-from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
 
 from aiohttp import WSMsgType, web
 from google.protobuf.json_format import ParseError
 
-from swarm.client import SwarmError
-from swarm.gateways.dashboard.access import Visitor
+from swarm.client import RefusedError, SwarmError
+from swarm.gateways.dashboard.changes import Change
 from swarm.gateways.dashboard.feed import Feed
-from swarm.gateways.dashboard.methods import METHODS, Call, Session
+from swarm.gateways.dashboard.methods import METHODS, Call
 from swarm.gateways.dashboard.threads import iterate_in_thread
+from swarm.host.background import cancel_and_wait
+from swarm.model.acting import Visitor
 from swarm.model.docker.json_values import ApiError, Json
 
 log = logging.getLogger(__name__)
@@ -39,13 +42,15 @@ CALLS_PER_TAB_MAX = 16
 # A terminal whose program doesn't read its input is closed after this many unread messages.
 _INPUTS_MAX = 1_000
 _MALFORMED = (KeyError, TypeError, ValueError, OverflowError, RecursionError, ParseError)
-# Visitors who aren't admins share these limits. A tab keeps at most two calls open for long.
+# A person's tabs share these limits. A tab keeps at most two calls open for long.
 SHARED_CALLS_MAX = 250
 _SHARED_STARTS_PER_S = 20
+# A tab that sends nothing is closed this soon after its session has ended.
+_CONFIRM_S = 0.5
 
 
 class CallLimit:
-    """Limits the calls of all visitors who aren't admins, so they can't overload a manager."""
+    """Limits the calls of one person or of all guests, so that they can't overload a manager."""
 
     def __init__(self) -> None:
         self._running = asyncio.Semaphore(SHARED_CALLS_MAX)
@@ -61,28 +66,34 @@ class CallLimit:
 
 
 class Tab:
+    """All calls have the rights of `visitor`, or those of the dashboard if that is None."""
+
     def __init__(
-        self, socket: web.WebSocketResponse, feed: Feed, visitor: Visitor, limit: CallLimit
+        self, socket: web.WebSocketResponse, feed: Feed, visitor: Visitor | None, limit: CallLimit
     ) -> None:
-        self._admit_call = nullcontext if visitor.is_admin else limit.admit_call
+        self._limit = limit
         self._socket = socket
         self._feed = feed
-        self._session = Session(visitor)
+        self._visitor = visitor
+        self._change_by_plan: dict[str, Change] = {}
         self._call_by_id: dict[int, _OpenCall] = {}
 
-    async def serve(self) -> None:
-        """Handle messages until the socket closes or one is malformed. Then end all calls."""
+    async def serve(self, is_admitted: Callable[[], bool]) -> None:
+        """Handle messages until the socket closes or the session ends. Then end all calls."""
+        reading = asyncio.create_task(self._read_messages(is_admitted))
         try:
-            with suppress(ConnectionError, *_MALFORMED):
-                async for message in self._socket:
-                    if message.type is not WSMsgType.TEXT:
-                        break
-                    await self._handle_message(message.json())
+            while is_admitted():
+                if (await asyncio.wait([reading], timeout=_CONFIRM_S))[0]:
+                    return reading.result()
         finally:
-            running = [call.task for call in self._call_by_id.values()]
-            for task in running:
-                task.cancel()
-            await asyncio.gather(*running, return_exceptions=True)
+            await cancel_and_wait(reading, *(call.task for call in self._call_by_id.values()))
+
+    async def _read_messages(self, is_admitted: Callable[[], bool]) -> None:
+        with suppress(ConnectionError, *_MALFORMED):
+            async for message in self._socket:
+                if message.type is not WSMsgType.TEXT or not is_admitted():
+                    break
+                await self._handle_message(message.json())
 
     async def _handle_message(self, message: Json) -> None:
         call_id = int(message["id"])
@@ -112,15 +123,13 @@ class Tab:
         """Return why the tab may not call the method now, or "" if it may."""
         if name != "Watch" and name not in METHODS:
             return "The dashboard has no such method."
-        if name != "Watch" and METHODS[name].needs_admin and not self._session.visitor.is_admin:
-            return "You can only look at this dashboard. Changes, logs and terminals are off."
         if len(self._call_by_id) >= CALLS_PER_TAB_MAX:
             return "This tab has too many calls running. Reload the page."
         return ""
 
     async def _run(self, name: str, request: Json, call: _OpenCall) -> AsyncGenerator[str]:
-        with self._feed.connect(self._session.visitor.name) as client:
-            results = METHODS[name].run(Call(client, self._session, request, call.inputs))
+        with self._feed.connect(self._visitor) as client:
+            results = METHODS[name](Call(client, self._change_by_plan, request, call.inputs))
             try:
                 async for result in iterate_in_thread(map(json.dumps, results)):
                     yield result
@@ -132,7 +141,7 @@ class Tab:
     ) -> None:
         ending: Json = {"end": True}
         try:
-            async with self._admit_call(), aclosing(results):
+            async with self._limit.admit_call(), aclosing(results):
                 async for result in results:
                     # The result is JSON already, and the same text may go to many tabs.
                     call.hold_result(len(result))
@@ -141,7 +150,7 @@ class Tab:
         except ConnectionError:
             return
         except SwarmError as error:
-            ending = {"error": error.reason}
+            ending = {"error": error.reason, "isRefused": isinstance(error, RefusedError)}
         except ApiError as error:
             ending = {"error": str(error)}
         except _MALFORMED:

@@ -6,12 +6,14 @@ import { html, navigate, useCluster } from "./hooks.js";
 import { ClusterPage } from "./pages/cluster.js";
 import { DeployPage } from "./pages/deploy.js";
 import { EventsPage } from "./pages/events.js";
+import { LoginPage } from "./pages/login.js";
 import { NodePage } from "./pages/node.js";
 import { NodesPage } from "./pages/nodes.js";
 import { ServicePage } from "./pages/service.js";
 import { ServicesPage } from "./pages/services.js";
 import { NotFound } from "./parts/basics.js";
-import { cluster, start } from "./store.js";
+import { logOut } from "./socket.js";
+import { canDeploy, cluster, start } from "./store.js";
 
 // `List` is the page at /PATH, and `Detail` is the page at /PATH/NAME.
 const SECTIONS = [
@@ -19,14 +21,14 @@ const SECTIONS = [
   { path: "services", title: "Services", List: ServicesPage, Detail: ServicePage },
   { path: "nodes", title: "Nodes", List: NodesPage, Detail: NodePage },
   { path: "events", title: "Events", List: EventsPage },
-  { path: "deploy", title: "Deploy", List: DeployPage, needsAdmin: true },
+  { path: "deploy", title: "Deploy", List: DeployPage, isShown: canDeploy },
 ];
 
 function App() {
   useCluster();
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const [, path, name = ""] = useAddress(main).split("/").map(decodePart);
-  const sections = SECTIONS.filter((one) => cluster.visitor.isAdmin || !one.needsAdmin);
+  const sections = SECTIONS.filter((one) => one.isShown?.() ?? true);
   const section = sections.find((one) => one.path === path);
   const Page = (name ? section?.Detail : section?.List) ?? NotFound;
   // Every cluster has a node. Until the nodes are known, only the managers can be shown.
@@ -35,6 +37,7 @@ function App() {
     () => void (document.title = `${name || section?.title || "Not found"} · swarm`),
     [name, section],
   );
+  if (cluster.loginReason) return html`<${LoginPage} reason=${cluster.loginReason} />`;
   return html`
     <header>
       <img src="/static/icon.svg" alt="" width="22" height="22" />
@@ -44,6 +47,7 @@ function App() {
         ${cluster.visitor.grafana && html`<a href="${cluster.visitor.grafana}/d/swarm" target="_blank">Grafana</a>`}
       </nav>
       <span class="quiet">${cluster.isConnected && describeVisitor()}</span>
+      ${cluster.visitor.canLogOut && html`<button class="link" onClick=${logOut}>Log out</button>`}
     </header>
     <main ref=${main} tabindex="-1">
       <div role="status">
@@ -64,8 +68,9 @@ function decodePart(text) {
 }
 
 function describeVisitor() {
-  const { name, isAdmin } = cluster.visitor;
-  return [name, isAdmin ? "" : "read-only"].filter(Boolean).join(", ");
+  const { name, role, stacks } = cluster.user;
+  const rights = stacks.length > 0 ? `${role} of ${stacks.join(", ")}` : role;
+  return [cluster.visitor.name || name, rights].filter(Boolean).join(", ");
 }
 
 /** Return the path of the current page. A new page gets the focus, as it would after a load. */

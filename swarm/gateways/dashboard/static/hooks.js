@@ -32,8 +32,9 @@ export function useCluster() {
 }
 
 /**
- * Keep a call open, and return its error or "". The call starts again if it fails or if `request`
- * changes. A null request makes no call. `onStart` must discard the results of the previous call.
+ * Keep a call open, and return its error or "". The call starts again if `request` changes, or if it
+ * fails for another reason than missing rights. A null request makes no call.
+ * `onStart` must discard the results of the previous call.
  * @param {string} method
  * @param {object | null} request
  * @param {(item: any) => unknown} onItem
@@ -53,12 +54,12 @@ export function useStream(method, request, onItem, onStart = () => {}, version =
       call = open(method, request, (item) => latest.current.onItem(item));
       call.ended.catch((failure) => {
         setError(failure.message);
-        timer = setTimeout(start, RETRY_MS);
+        if (!failure.isRefused) timer = setTimeout(start, RETRY_MS);
       });
     };
     start();
     return () => (call.cancel(), clearTimeout(timer));
-  }, [method, JSON.stringify(request), cluster.isConnected, version]);
+  }, [method, JSON.stringify(request), cluster.isConnected, JSON.stringify(cluster.user), version]);
   return error;
 }
 

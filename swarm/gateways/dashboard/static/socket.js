@@ -4,7 +4,7 @@ const RECONNECT_MS = 1000;
 // The page reports its progress this often, and the server pauses a call that gets too far ahead.
 const REPORT_MS = 100;
 
-/** @typedef {{name: string, isAdmin: boolean, grafana: string}} Visitor */
+/** @typedef {{name: string, canLogOut: boolean, grafana: string}} Visitor */
 /** @typedef {{send(input: object): void, cancel(): void, ended: Promise<void>}} Call */
 
 /** @type {Map<number, {onItem(item: any): any, resolve(): void, reject(error: Error): void, handled: number}>} */
@@ -16,8 +16,21 @@ let socket;
 /**
  * Connect to the server, and reconnect whenever the connection is lost.
  * @param {(visitor: Visitor | null) => void} onChange Gets null when the connection is lost.
+ * @param {(reason: string) => void} onLoginNeeded
  */
-export function connect(onChange) {
+export async function connect(onChange, onLoginNeeded) {
+  const connectLater = () => {
+    onChange(null);
+    setTimeout(() => connect(onChange, onLoginNeeded), RECONNECT_MS);
+  };
+  const session = await fetch(`/session?key=${readKey()}`)
+    .then((response) => response.json())
+    .catch(() => null);
+  if (!session) return connectLater();
+  // A reload removes all that the ended session has seen.
+  if (session.loginReason) return socket ? location.reload() : onLoginNeeded(session.loginReason);
+  // Somebody else may have logged in through another tab.
+  if (socket && !socket.url.endsWith(`=${readKey()}`)) return location.reload();
   const scheme = location.protocol === "https:" ? "wss" : "ws";
   socket = new WebSocket(`${scheme}://${location.host}/socket?key=${readKey()}`);
   socket.onmessage = (event) => {
@@ -29,9 +42,22 @@ export function connect(onChange) {
     for (const call of callById.values())
       call.reject(new Error("The connection was lost before the server answered."));
     callById.clear();
-    onChange(null);
-    setTimeout(() => connect(onChange), RECONNECT_MS);
+    connectLater();
   };
+}
+
+/** Start a session and reload the page, or throw the server's reason. */
+export async function logIn(/** @type {string} */ token) {
+  const response = await fetch("/session", { method: "POST", body: token, referrerPolicy: "same-origin" });
+  if (!response.ok) throw new Error(await response.text());
+  localStorage.setItem("key", (await response.json()).key);
+  location.reload();
+}
+
+export async function logOut() {
+  await fetch(`/session?key=${readKey()}`, { method: "DELETE", referrerPolicy: "same-origin" });
+  localStorage.removeItem("key");
+  location.reload();
 }
 
 /** Return the key that the login has put into the address, and keep it for other tabs. */
@@ -77,12 +103,12 @@ export async function ask(method, request) {
   return result;
 }
 
-async function handleReply({ id, item, error }) {
+async function handleReply({ id, item, error, isRefused }) {
   const call = callById.get(id);
   if (!call) return;
   if (!item) {
     callById.delete(id);
-    return error ? call.reject(new Error(error)) : call.resolve();
+    return error ? call.reject(Object.assign(new Error(error), { isRefused })) : call.resolve();
   }
   await call.onItem(item);
   if (call.handled++ > 0) return;

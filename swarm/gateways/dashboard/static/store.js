@@ -25,6 +25,7 @@ import { connect, open } from "./socket.js";
  * @typedef {{id: string, subjectId: string, text: string, isWarning: boolean}} Problem
  * @typedef {{serviceId: string, text: string, staysDown: boolean, isAccepted: boolean}} Finding
  * @typedef {{startedAt: number, lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
+ * @typedef {{name: string, role: string, stacks: string[], hasAudit: boolean}} User
  * @typedef {{hasNewNodes: boolean, nodeIds: Set<string>, serviceIds: Set<string>,
  *   moves: {task: Task, fromNodeId: string}[]}} Change
  */
@@ -54,7 +55,10 @@ export const cluster = {
   /** @type {Report | null} */ report: null,
   /** @type {Problem[] | null} */ problems: null,
   /** @type {Drill | null} */ drill: null,
-  /** @type {import("./socket.js").Visitor} */ visitor: { name: "", isAdmin: false, grafana: "" },
+  /** @type {import("./socket.js").Visitor} */ visitor: { name: "", canLogOut: false, grafana: "" },
+  /** @type {User} */ user: { name: "", role: "", stacks: [], hasAudit: false },
+  // Says why the person must log in, if they must.
+  loginReason: "",
   isConnected: false,
   // Says why the rows may be out of date.
   problem: "",
@@ -75,7 +79,7 @@ let clockOffsetMs = 0;
 
 /** Connect to the server and keep `cluster` up to date. */
 export function start() {
-  connect((visitor) => {
+  const onChange = (visitor) => {
     cluster.isConnected = visitor !== null;
     if (visitor) {
       cluster.visitor = visitor;
@@ -85,6 +89,10 @@ export function start() {
         "The dashboard's server doesn't answer. Run `swarmctl ui`, and open the link that it prints.";
       applyMessage({ isComplete: false, tables: { cluster: { problem } } });
     }
+  };
+  connect(onChange, (reason) => {
+    cluster.loginReason = reason;
+    applyMessage({ isComplete: false, tables: {} });
   });
 }
 
@@ -126,6 +134,19 @@ export function reservedOn(nodeId) {
   return reserved;
 }
 
+// These only choose which buttons are shown. The managers decide what is allowed.
+export const isAdmin = () => cluster.user.role === "admin";
+export const canDeploy = () => isAdmin() || cluster.user.role === "deployer";
+export const canChange = (serviceId) => canDeploy() && isOwn(serviceId);
+
+/** Return true if the person may see a service's logs and whole spec. */
+export function isOwn(serviceId) {
+  const service = cluster.services.get(serviceId);
+  const stack = service && (specOfService(service).stack || service.name.match(/^([^_]+)_/)?.[1]);
+  const covers = (own) => (own.endsWith("*") ? stack?.startsWith(own.slice(0, -1)) : stack === own);
+  return isAdmin() || cluster.user.stacks.some(covers);
+}
+
 export const findService = (name) => [...cluster.services.values()].find((s) => s.name === name);
 export const findNode = (reference) => cluster.nodes.get(reference) ?? nodeByName.get(reference);
 
@@ -159,7 +180,8 @@ function applyMessage({ isComplete, tables }) {
   apply(specByRevision, tables.service_revision, putSpec);
   apply(cluster.services, tables.service, putService);
   apply(cluster.tasks, tables.task, isComplete ? putTask : putAndFollowTask);
-  const { managers, problem, problems, drill } = tables.cluster ?? {};
+  const { user, managers, problem, problems, drill } = tables.cluster ?? {};
+  cluster.user = user ?? cluster.user;
   cluster.problems = problems ?? cluster.problems;
   cluster.drill = drill ?? cluster.drill;
   if (isComplete || problem !== undefined) cluster.problem = problem ?? "";

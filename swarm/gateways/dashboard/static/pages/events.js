@@ -1,4 +1,4 @@
-// What has happened during the last hour, newest first. New events appear as they happen.
+// What has happened during the last hour, and who has done what. New rows appear at the top.
 
 import { useRef, useState } from "preact/hooks";
 import { compareText, matches, pairs, timeOfDay } from "../format.js";
@@ -26,21 +26,29 @@ const COLUMNS = [
   { title: "Details", value: (event) => event.details },
 ];
 
+const AUDIT_COLUMNS = [
+  COLUMNS[0],
+  { title: "User", width: "13%", value: (record) => record.User },
+  { title: "From", width: "12%", value: (record) => record.From },
+  { title: "Action", width: "13%", value: (record) => record.Action },
+  {
+    title: "Result",
+    width: "11%",
+    value: (record) => record.Result,
+    cell: ({ Result, Count }) =>
+      html`<${Badge} level=${Result === "ok" ? "good" : "bad"}>${Result}${Count > 1 && ` ×${Count}`}<//>`,
+  },
+  { title: "Details", value: (record) => record.Details },
+];
+
 export function EventsPage() {
   const query = new URLSearchParams(location.search);
   const [service, setService] = useState(query.get("service") ?? "");
   const [node, setNode] = useState(query.get("node") ?? "");
   const [search, setSearch] = useState("");
   const [sinceNs] = useState(`${Math.round(now() - PAST_MS)}000000`);
-  // New events needn't trigger a render, because the whole page is rendered once a second.
-  const events = useRef(/** @type {ReturnType<typeof toRow>[]} */ ([]));
-  const addEvents = (batch) =>
-    (events.current = [...(batch.events ?? []).map(toRow).reverse(), ...events.current].slice(
-      0,
-      EVENTS_KEPT,
-    ));
-  const error = useStream("Events", { sinceNs }, addEvents, () => (events.current = []));
-  const rows = events.current.filter(
+  const [events, error] = useRows("Events", { sinceNs }, (batch) => (batch.events ?? []).map(toRow));
+  const rows = events.filter(
     (event) =>
       (!service || event.service === service) &&
       (!node || event.node === node) &&
@@ -55,7 +63,41 @@ export function EventsPage() {
     </div>
     ${error && html`<p class="notice">${error}</p>`}
     <${Table} label="Events" columns=${COLUMNS} rows=${rows} empty="There are no such events in the last hour." />
+    ${cluster.user.hasAudit && html`<${AuditLog} sinceNs=${sinceNs} words=${[service, node, search]} />`}
   `;
+}
+
+/** The audit records that contain all of `words`. */
+function AuditLog({ sinceNs, words }) {
+  const [records, error] = useRows("Audit", { sinceNs }, (batch) =>
+    batch.records.map((record) => ({ ...record, id: record.Number, at: Date.parse(record.Time) })),
+  );
+  const rows = records.filter((record) => {
+    const text = AUDIT_COLUMNS.slice(1)
+      .map((column) => column.value(record))
+      .join(" ");
+    return words.every((word) => !word || matches(text, word));
+  });
+  return html`
+    <section>
+      <h2>Audit log</h2>
+      ${error && html`<p class="notice">${error}</p>`}
+      <${Table} label="Audit log" columns=${AUDIT_COLUMNS} rows=${rows} empty="There are no such records in the last hour." />
+    </section>
+  `;
+}
+
+/**
+ * Return the rows of a stream, newest first, and its error.
+ * @returns {[any[], string]}
+ */
+function useRows(method, request, toRows) {
+  // New rows needn't trigger a render, because the whole page is rendered once a second.
+  const rows = useRef(/** @type {any[]} */ ([]));
+  const addRows = (batch) =>
+    (rows.current = [...toRows(batch).reverse(), ...rows.current].slice(0, EVENTS_KEPT));
+  const error = useStream(method, request, addRows, () => (rows.current = []));
+  return [rows.current, error];
 }
 
 function Choice({ noun, objects, value, onChange }) {

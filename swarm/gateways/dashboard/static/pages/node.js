@@ -8,7 +8,7 @@ import { Facts, MoreLinks, NotFound, ServiceLink, Summary, TaskState } from "../
 import { NodeDrill } from "../parts/drill.js";
 import { PlanDialog } from "../parts/plan.js";
 import { Table } from "../parts/table.js";
-import { cluster, findNode, isRunning, nameOfTask, reservedOn, tasksOfNode } from "../store.js";
+import { cluster, findNode, isAdmin, isRunning, nameOfTask, reservedOn, tasksOfNode } from "../store.js";
 
 /** @typedef {{nanoCpus: number, memoryBytes: number}} Resources */
 
@@ -58,7 +58,7 @@ export function NodePage({ name }) {
       <h1>${node.name}</h1>
       <${MoreLinks} kind="node" name=${node.name} />
       ${
-        cluster.visitor.isAdmin &&
+        isAdmin() &&
         Object.entries(VERB_BY_AVAILABILITY).map(
           ([value, verb]) => html`
         <button disabled=${node.availability === value} onClick=${() => setAvailability(value)}>${verb}</button>`,
@@ -85,7 +85,7 @@ export function NodePage({ name }) {
       <${Table} label="Tasks" columns=${COLUMNS} empty="This node has no tasks." rows=${rows.sort((a, b) => compareText(nameOfTask(a), nameOfTask(b)))} />
     </section>
     <${RefusedTasks} node=${node} />
-    ${cluster.visitor.isAdmin && node.state !== "down" && html`<${NodeDrill} key=${node.id} node=${node} />`}
+    ${isAdmin() && node.state !== "down" && html`<${NodeDrill} key=${node.id} node=${node} />`}
     ${availability && html`<${AvailabilityDialog} node=${node} availability=${availability} onClose=${() => setAvailability("")} />`}
   `;
 }

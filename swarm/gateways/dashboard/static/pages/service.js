@@ -11,7 +11,7 @@ import { PlanDialog } from "../parts/plan.js";
 import { Rollout } from "../parts/rollout.js";
 import { Refusals, Slots } from "../parts/slots.js";
 import { Terminal } from "../parts/terminal.js";
-import { cluster, findService, specOfService } from "../store.js";
+import { canChange, cluster, findService, isOwn, specOfService } from "../store.js";
 
 /** @typedef {import("../store.js").Task} Task */
 
@@ -23,14 +23,13 @@ export function ServicePage({ name }) {
   if (!service) return html`<${NotFound} name=${name} />`;
 
   const spec = specOfService(service),
-    health = healthOfService(service),
-    { isAdmin } = cluster.visitor;
+    health = healthOfService(service);
   const showLogs = (task) => (setLoggedTask(task), document.getElementById("logs")?.focus());
   return html`
     <div class="heading">
       <h1><${Swatch} hue=${service.hue} />${service.name}</h1>
       <${MoreLinks} kind="service" name=${service.name} />
-      ${isAdmin && html`<${Buttons} service=${service} onChoose=${setAction} />`}
+      ${canChange(service.id) && html`<${Buttons} service=${service} onChoose=${setAction} />`}
     </div>
     <${Summary} health=${health}><${Reasons} service=${service} failure=${health.failure} /><//>
     <${Facts} pairs=${[
@@ -47,7 +46,7 @@ export function ServicePage({ name }) {
     </section>
     ${terminalTask && html`<section><${Terminal} key=${terminalTask.id} task=${terminalTask} onClose=${() => setTerminalTask(null)} /></section>`}
     ${service.updateStartedAt > 0 && html`<section><${Rollout} service=${service} slots=${health.slots} /></section>`}
-    ${isAdmin && html`<section><${Logs} service=${service} task=${cluster.tasks.get(loggedTask?.id ?? "")} onShowAll=${() => showLogs(null)} /></section>`}
+    ${isOwn(service.id) && html`<section><${Logs} service=${service} task=${cluster.tasks.get(loggedTask?.id ?? "")} onShowAll=${() => showLogs(null)} /></section>`}
     <section>
       <h2>History</h2>
       <${History} service=${service} onGoBack=${(revision) => setAction({ kind: "rollback", revision })} />
@@ -70,7 +69,7 @@ function Buttons({ service, onChoose }) {
 /** The details under the first sentence: a failed task's last log line, why tasks wait, or warnings. */
 function Reasons({ service, failure }) {
   const logRequest = { references: [failure?.id], options: { tail: 1, stdout: true, stderr: true } };
-  const lastLine = useAnswer("ServiceLogs", failure && cluster.visitor.isAdmin ? logRequest : null)?.lines.at(
+  const lastLine = useAnswer("ServiceLogs", failure && isOwn(service.id) ? logRequest : null)?.lines.at(
     -1,
   )?.[2];
   const explanation = useAnswer(

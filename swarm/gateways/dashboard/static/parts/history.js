@@ -2,7 +2,7 @@
 
 import { ago } from "../format.js";
 import { html, useAnswer } from "../hooks.js";
-import { cluster } from "../store.js";
+import { canChange } from "../store.js";
 import { Badge, Differences } from "./basics.js";
 
 /** @param {{service: import("../store.js").Service, onGoBack(revision: number): void}} props */
@@ -18,7 +18,7 @@ export function History({ service, onGoBack }) {
             ${
               revision === service.revision
                 ? html`<${Badge} level="good">current<//>`
-                : cluster.visitor.isAdmin &&
+                : canChange(service.id) &&
                   html`<button class="small" onClick=${() => onGoBack(revision)}>Go back to this one</button>`
             }
           </div>

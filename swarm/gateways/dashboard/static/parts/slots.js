@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { ago } from "../format.js";
 import { html, useAnswer } from "../hooks.js";
-import { cluster, isRunning, nameOfTask } from "../store.js";
+import { canChange, cluster, isOwn, isRunning, nameOfTask } from "../store.js";
 import { Dialog, NodeLink, TaskState } from "./basics.js";
 
 /** @typedef {import("../store.js").Task} Task */
@@ -60,7 +60,6 @@ export function Slots({ slots, onLogs, onTerminal }) {
 function Row({ task, error, onLogs, onTerminal, onExplain, children }) {
   const button = (text, onClick) =>
     html`<button class="small" aria-label="${text} ${nameOfTask(task)}" onClick=${() => onClick(task)}>${text}</button>`;
-  const { isAdmin } = cluster.visitor;
   return html`
     <tr>
       <td>${children}</td>
@@ -69,8 +68,8 @@ function Row({ task, error, onLogs, onTerminal, onExplain, children }) {
       <td>${ago(task.changedAt || task.createdAt)}</td>
       <td class="error" title=${error}>${error}</td>
       <td class="actions">
-        ${isAdmin && task.nodeId && button("Logs", onLogs)}
-        ${isAdmin && isRunning(task) && button("Terminal", onTerminal)}
+        ${isOwn(task.serviceId) && task.nodeId && button("Logs", onLogs)}
+        ${canChange(task.serviceId) && isRunning(task) && button("Terminal", onTerminal)}
         ${button(task.nodeId ? "Why here?" : "Why no node?", onExplain)}
       </td>
     </tr>
