@@ -139,7 +139,7 @@ export const isAdmin = () => cluster.user.role === "admin";
 export const canDeploy = () => isAdmin() || cluster.user.role === "deployer";
 export const canChange = (serviceId) => canDeploy() && isOwn(serviceId);
 
-/** Return true if the person may see a service's logs and whole spec. */
+/** Return true if the person may see a service's errors, logs and history. */
 export function isOwn(serviceId) {
   const service = cluster.services.get(serviceId);
   const stack = service && (specOfService(service).stack || service.name.match(/^([^_]+)_/)?.[1]);

@@ -47,10 +47,14 @@ export function ServicePage({ name }) {
     ${terminalTask && html`<section><${Terminal} key=${terminalTask.id} task=${terminalTask} onClose=${() => setTerminalTask(null)} /></section>`}
     ${service.updateStartedAt > 0 && html`<section><${Rollout} service=${service} slots=${health.slots} /></section>`}
     ${isOwn(service.id) && html`<section><${Logs} service=${service} task=${cluster.tasks.get(loggedTask?.id ?? "")} onShowAll=${() => showLogs(null)} /></section>`}
-    <section>
-      <h2>History</h2>
-      <${History} service=${service} onGoBack=${(revision) => setAction({ kind: "rollback", revision })} />
-    </section>
+    ${
+      isOwn(service.id)
+        ? html`<section>
+            <h2>History</h2>
+            <${History} service=${service} onGoBack=${(revision) => setAction({ kind: "rollback", revision })} />
+          </section>`
+        : html`<p class="quiet">Only admins and the users of its stack see this service's errors, logs and history.</p>`
+    }
     ${action && html`<${ActionDialog} service=${service} action=${action} onClose=${() => setAction(null)} />`}
   `;
 }
@@ -72,9 +76,10 @@ function Reasons({ service, failure }) {
   const lastLine = useAnswer("ServiceLogs", failure && isOwn(service.id) ? logRequest : null)?.lines.at(
     -1,
   )?.[2];
+  const needsExplanation = service.pending || service.isHeld || specOfService(service).writesData;
   const explanation = useAnswer(
     "Explain",
-    service.pending || service.isHeld || specOfService(service).writesData ? { service: service.id } : null,
+    needsExplanation && isOwn(service.id) ? { service: service.id } : null,
     `${service.revision} ${service.pending} ${service.autoscaling}`,
   );
   return html`

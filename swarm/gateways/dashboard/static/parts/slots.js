@@ -70,7 +70,7 @@ function Row({ task, error, onLogs, onTerminal, onExplain, children }) {
       <td class="actions">
         ${isOwn(task.serviceId) && task.nodeId && button("Logs", onLogs)}
         ${canChange(task.serviceId) && isRunning(task) && button("Terminal", onTerminal)}
-        ${button(task.nodeId ? "Why here?" : "Why no node?", onExplain)}
+        ${isOwn(task.serviceId) && button(task.nodeId ? "Why here?" : "Why no node?", onExplain)}
       </td>
     </tr>
   `;

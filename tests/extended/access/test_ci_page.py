@@ -1,0 +1,63 @@
+"""The commands of docs/how-to/deploy-from-ci.md release the shop with nothing but a token."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from ruamel.yaml import YAML
+
+from tests.e2e.test_shop import await_title, pytestmark
+from tests.support.docker_registry import write_app
+from tests.support.pages import DOCS, blocks_of
+from tests.support.shop import copy_shop, load_shop_images
+
+__all__ = ["pytestmark"]
+
+PAGE = DOCS / "how-to" / "deploy-from-ci.md"
+
+
+def test_job_with_one_secret_releases_the_shop(clusters, tmp_path):
+    def run_script(script, environment):
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        command = ["bash", "-eo", "pipefail", "-c", script]
+        done = subprocess.run(
+            command,
+            cwd=shop,
+            env=environment | {"PATH": path},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    cluster = clusters.up(1, 1, "oci")
+    load_shop_images(cluster, tmp_path)
+    shop, home = copy_shop(tmp_path / "shop"), tmp_path / "home"
+    (shop / "db_password.txt").unlink()
+    home.mkdir()
+    [preparation] = blocks_of(PAGE)
+    [workflow] = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    step = YAML(typ="safe").load(workflow)["jobs"]["deploy"]["steps"][-1]
+    [variable] = step["env"]
+    token = run_script(preparation.text, cluster.environment()).split()[-1]
+    job = {variable: token, "HOME": str(home), "PYTHONPATH": os.environ.get("PYTHONPATH", "")}
+    addresses = [cluster.address(name) for name in cluster.nodes()]
+
+    run_script(step["run"], job)
+    await_title(addresses, "The shop")
+    web = shop / "app" / "web.py"
+    web.write_text(web.read_text().replace('"The shop"', '"Second"', 1))
+    # A job is often repeated for a commit that changes nothing.
+    for _ in range(2):
+        run_script(step["run"], job)
+    await_title(addresses, "Second")
+    assert len(cluster.running("shop_web")) == 2
+
+    run_script(f"swarmctl load <{write_app(tmp_path, 'v1', 'shop/app:1')}", job)
+    assert "BEGIN CERTIFICATE" in run_script("swarmctl registry trust", job)
+    actions = {(row["Action"], row["Result"]) for row in cluster.rows("audit", "--user=shop-ci")}
+    assert ("stack deploy", "ok") in actions
+    assert "refused" not in {result for _, result in actions}
