@@ -12,6 +12,7 @@ from swarm.model.times import fixed_nano
 _ACTION_BY_METHOD = {
     "Attach": "attach",
     "Backup": "cluster backup",
+    "CheckRegistryAccess": "registry",
     "EndCanaries": "promote or abort",
     "GetCaller": "whoami",
     "JoinCluster": "join",

@@ -13,11 +13,12 @@ import json
 import tarfile
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import IO, Any
 
 from swarm import api
-from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client import Client, NotFoundError, RefusedError, SwarmError
 from swarm.client.channels import CallError, StatusCode
 from swarm.gateways.registry.blobs import Blobs
 from swarm.gateways.registry.errors import RequestError
@@ -97,9 +98,11 @@ class Images:
                 self._load(client, image.familiar if image.tag else "", manifest, inner)
         if inner:
             # The client first pushed each platform's manifest as an untagged image. The index now
-            # refers to those manifests, so the separate images can be removed.
+            # refers to those manifests, so the separate images can be removed. Those that another
+            # user has pushed first stay.
             ids = [one.digest for one in inner]
-            client.images.prune(api.PruneImagesRequest(image_ids=ids, detach=True))
+            with suppress(RefusedError):
+                client.images.prune(api.PruneImagesRequest(image_ids=ids, detach=True))
         return manifest.digest
 
     def _check_children(self, manifest: Manifest) -> list[Manifest]:

@@ -50,7 +50,7 @@ _METHODS_BY_ROLE = {
         CreateSecret UpdateSecret RemoveSecret CreateConfig UpdateConfig RemoveConfig
         CreateNetwork RemoveNetwork
         TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
-        ResolveImages BuildImage
+        ResolveImages BuildImage CheckRegistryAccess
         CreateVolume RemoveVolumeDefinition RemoveVolumes ChooseVolumes CreateTransfer
         CancelTransfer
         Attach ReadFiles WriteFiles ReadRoot CommitContainer ListProcesses
@@ -255,6 +255,9 @@ def _volume_names(view: View, request: Message) -> list[str]:
 def _image_names(view: View, request: Message) -> list[str]:
     """Return the names that a call gives to an image, or sends to a registry."""
     match request:
+        case api.CheckRegistryAccessRequest() if request.push_name:
+            # Without a tag, this isn't the name with "latest". The push names its tag later.
+            return [request.push_name]
         case api.BuildImageRequest():
             texts = request.settings.names
         case api.PullImageRequest() if not is_own(view, request.reference):
