@@ -432,10 +432,10 @@ class Registry(_Calls):
     def update(self, request: api.UpdateRegistryRequest) -> None:
         self._connection.call(lambda s: s.control.UpdateRegistry, request)
 
-    def check_access(self, push_name: str = "") -> api.Caller:
-        """Return the caller. Raise RefusedError unless it may pull, or push under `push_name`."""
+    def check_access(self, push_name: str = "") -> str:
+        """Return the user's id. Raise RefusedError unless it may pull, or push as `push_name`."""
         request = api.CheckRegistryAccessRequest(push_name=push_name)
-        return self._connection.call(lambda s: s.control.CheckRegistryAccess, request).caller
+        return self._connection.call(lambda s: s.control.CheckRegistryAccess, request).user_id
 
     def create_certificate(self, csr_pem: bytes) -> bytes:
         """Have a server certificate issued for the registry, and return it as PEM.

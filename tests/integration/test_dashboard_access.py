@@ -11,8 +11,12 @@ import pytest
 
 from swarm.gateways.dashboard.server import TABS_MAX
 from swarm.gateways.dashboard.tab import CALLS_PER_TAB_MAX, WINDOW_BYTES
+from tests.support.cluster import on_oci
 from tests.support.dashboards import run_dashboard, write_certificate
 from tests.support.users import create_user
+
+# A deployer's tasks need a runtime that confines them.
+pytestmark = on_oci
 
 PASSWORD = "hunter2-marker"
 TEAM = ("--user-header", "X-User", "--proxy", "127.0.0.1/32")

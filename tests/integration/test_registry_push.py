@@ -117,17 +117,31 @@ def test_pushed_image_runs_under_both_names(registry: Registry, tmp_path: Path) 
         assert done.returncode == 0, done.stderr
 
     push("v1", first)
-    cluster.do("service", "create", "-d", "--name=short", "--mode=global", "shop/app:latest")
+    cluster.do(
+        "service",
+        "create",
+        "-d",
+        "--name=shop_short",
+        "--network=none",
+        "--mode=global",
+        "shop/app:latest",
+    )
     # The name is the same through every manager.
     push("v2", second)
-    cluster.do("service", "create", "-d", "--name=long", f"{first}/shop/app:latest")
-    assert versions(cluster, "short", 2) + versions(cluster, "long", 1) == ["v1", "v1", "v2"]
+    cluster.do(
+        "service", "create", "-d", "--name=shop_long", "--network=none", f"{first}/shop/app:latest"
+    )
+    assert versions(cluster, "shop_short", 2) + versions(cluster, "shop_long", 1) == [
+        "v1",
+        "v1",
+        "v2",
+    ]
     images = f"docker://{first}/shop/app:latest", f"dir:{tmp_path}/pulled"
     assert skopeo("copy", *(f"--src-{flag}" for flag in login), *images).returncode == 0
     pulled = digest_of((tmp_path / "pulled/manifest.json").read_bytes())
-    assert f"{first}/shop/app:latest@{pulled}" in cluster.do("service", "inspect", "long")
+    assert f"{first}/shop/app:latest@{pulled}" in cluster.do("service", "inspect", "shop_long")
     assert json.loads(registry.ask("GET", "/v2/shop/app/tags/list")[2])["tags"] == ["latest"]
-    cluster.do("service", "rm", "short", "long")
+    cluster.do("service", "rm", "shop_short", "shop_long")
 
 
 def test_docker_pushes_own_names_until_user_is_removed(

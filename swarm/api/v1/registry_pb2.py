@@ -22,32 +22,31 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
-from swarm.api.v1 import user_pb2 as swarm_dot_api_dot_v1_dot_user__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/registry.proto\x12\x0cswarm.api.v1\x1a\x17swarm/api/v1/user.proto\"!\n\x10RegistrySettings\x12\r\n\x05hosts\x18\x01 \x03(\t\"\x14\n\x12GetRegistryRequest\"F\n\x13GetRegistryResponse\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\"T\n\x15UpdateRegistryRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\tadd_hosts\x18\x02 \x03(\t\x12\x14\n\x0cremove_hosts\x18\x03 \x03(\t\"\x18\n\x16UpdateRegistryResponse\"/\n\x1a\x43heckRegistryAccessRequest\x12\x11\n\tpush_name\x18\x01 \x01(\t\"C\n\x1b\x43heckRegistryAccessResponse\x12$\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x14.swarm.api.v1.Caller\"3\n CreateRegistryCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"<\n!CreateRegistryCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/registry.proto\x12\x0cswarm.api.v1\"!\n\x10RegistrySettings\x12\r\n\x05hosts\x18\x01 \x03(\t\"\x14\n\x12GetRegistryRequest\"F\n\x13GetRegistryResponse\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\"T\n\x15UpdateRegistryRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\tadd_hosts\x18\x02 \x03(\t\x12\x14\n\x0cremove_hosts\x18\x03 \x03(\t\"\x18\n\x16UpdateRegistryResponse\"/\n\x1a\x43heckRegistryAccessRequest\x12\x11\n\tpush_name\x18\x01 \x01(\t\".\n\x1b\x43heckRegistryAccessResponse\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"3\n CreateRegistryCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"<\n!CreateRegistryCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.registry_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REGISTRYSETTINGS']._serialized_start=70
-  _globals['_REGISTRYSETTINGS']._serialized_end=103
-  _globals['_GETREGISTRYREQUEST']._serialized_start=105
-  _globals['_GETREGISTRYREQUEST']._serialized_end=125
-  _globals['_GETREGISTRYRESPONSE']._serialized_start=127
-  _globals['_GETREGISTRYRESPONSE']._serialized_end=197
-  _globals['_UPDATEREGISTRYREQUEST']._serialized_start=199
-  _globals['_UPDATEREGISTRYREQUEST']._serialized_end=283
-  _globals['_UPDATEREGISTRYRESPONSE']._serialized_start=285
-  _globals['_UPDATEREGISTRYRESPONSE']._serialized_end=309
-  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_start=311
-  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_end=358
-  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_start=360
-  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_end=427
-  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_start=429
-  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_end=480
-  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_start=482
-  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_end=542
+  _globals['_REGISTRYSETTINGS']._serialized_start=45
+  _globals['_REGISTRYSETTINGS']._serialized_end=78
+  _globals['_GETREGISTRYREQUEST']._serialized_start=80
+  _globals['_GETREGISTRYREQUEST']._serialized_end=100
+  _globals['_GETREGISTRYRESPONSE']._serialized_start=102
+  _globals['_GETREGISTRYRESPONSE']._serialized_end=172
+  _globals['_UPDATEREGISTRYREQUEST']._serialized_start=174
+  _globals['_UPDATEREGISTRYREQUEST']._serialized_end=258
+  _globals['_UPDATEREGISTRYRESPONSE']._serialized_start=260
+  _globals['_UPDATEREGISTRYRESPONSE']._serialized_end=284
+  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_start=286
+  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_end=333
+  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_start=335
+  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_end=381
+  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_start=383
+  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_end=434
+  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_start=436
+  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_end=496
 # @@protoc_insertion_point(module_scope)

@@ -7,7 +7,6 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
-from swarm.api.v1 import user_pb2 as _user_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -151,17 +150,16 @@ Global___CheckRegistryAccessRequest: _TypeAlias = CheckRegistryAccessRequest  # 
 class CheckRegistryAccessResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    CALLER_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def caller(self) -> _user_pb2.Caller: ...
+    USER_ID_FIELD_NUMBER: _builtins.int
+    user_id: _builtins.str
     def __init__(
         self,
         *,
-        caller: _user_pb2.Caller | None = ...,
+        user_id: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

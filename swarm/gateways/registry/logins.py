@@ -48,14 +48,14 @@ class Logins:
         visitor = Visitor(token_id, address=request.remote or "")
         with self._client.clone(acts_as=visitor) as client:
             try:
-                caller = await asyncio.to_thread(client.registry.check_access, push_name)
+                user_id = await asyncio.to_thread(client.registry.check_access, push_name)
             except InvalidTokenError:
                 self._token_id_by_digest.pop(digest, None)
                 raise
             if len(self._token_id_by_digest) >= _ACCEPTED_MAX:
                 self._token_id_by_digest.clear()
             self._token_id_by_digest[digest] = token_id
-            yield User(caller.user_id, client)
+            yield User(user_id, client)
 
     async def _read_token(self, request: web.Request, password: str) -> str:
         if not password:

@@ -33,8 +33,8 @@ class RegistryMethods(ControlRequests):
     async def CheckRegistryAccess(
         self, request: api.CheckRegistryAccessRequest, context: CallContext
     ) -> api.CheckRegistryAccessResponse:
-        """Return the caller. `rights.check_call` has already made the decision."""
-        return api.CheckRegistryAccessResponse(caller=context.caller)
+        """Return the user's id. `rights.check_call` has already made the decision."""
+        return api.CheckRegistryAccessResponse(user_id=context.caller.user_id)
 
     async def CreateRegistryCertificate(
         self, request: api.CreateRegistryCertificateRequest, context: CallContext

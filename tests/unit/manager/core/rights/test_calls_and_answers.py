@@ -210,3 +210,10 @@ def test_long_list_is_copied_in_turns(cluster: StacksWithUsers) -> None:
     turns = rights.copy_visible(cluster.store, cluster.user_of(cluster.viewer), answer, shown)
     assert [len(shown.tasks) for _ in turns] == [100, 200, 300, 400]
     assert len(shown.tasks) == 500
+
+
+def test_push_is_checked_by_its_name_before_the_upload(cluster: StacksWithUsers) -> None:
+    for name in ("", "shop/web", "shop/web:1"):
+        call(cluster, api.CheckRegistryAccessRequest(push_name=name))
+    names = ("bank/web", "postgres:17", "shop")
+    assert_refused(cluster, *(api.CheckRegistryAccessRequest(push_name=name) for name in names))
