@@ -27,7 +27,7 @@ SCALE = {"kind": "scale", "id": "shop_web", "replicas": 2}
 def tokens(cluster):
     """Create a service of anna's stack with a long log and a password. Return tokens by user."""
     command = ("sh", "-c", f"seq 300000; exec sleep 1000 # {PASSWORD}")
-    flags = ("--name=shop_web", "--update-monitor=1ms", "--network=none")
+    flags = ("--name=shop_web", "--update-monitor=1ms", "--network=none", "--stop-signal=KILL")
     cluster.do("service", "create", *flags, "swarm/demo", *command)
     cluster.do("service", "update", f"--env-add=A={PASSWORD}", "shop_web")
     yield {"anna": create_user(cluster, "anna", "shop"), "ben": create_user(cluster, "ben", "blog")}
