@@ -164,7 +164,7 @@ def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Itera
             match fact:
                 case Route(destination):
                     is_needed = destination in subnets or strip_prefix(destination) in addresses
-                case Element("vips" | "selves" | "homes", key):
+                case Element("vips" | "selves" | "homes" | "builds", key):
                     is_needed = key[0] in addresses
                 case Element("published" | "published_at", key):
                     is_needed = key[1] in ports

@@ -163,6 +163,7 @@ def task_run(
         networks=networks,
         engine_networks=_engine_networks(task, spec, node),
         predefined_network=predefined_network_of(spec.task),
+        is_confined=spec.confined,
     )
 
 

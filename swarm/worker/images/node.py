@@ -255,11 +255,14 @@ class NodeImages:
             return await self._from_registry(run)
         if not self._runtime.capabilities.has_engine:
             return run.with_image(f"{name}@{digest}")
-        return run.with_image(await self.load_into(self._runtime.images, name, digest))
+        # With a tag, a deployer's "postgres:17@sha256:..." would become the engine's postgres:17.
+        tag = "" if run.is_confined else name
+        return run.with_image(await self.load_into(self._runtime.images, tag, digest))
 
     async def fetch_image(self, reference: str, registry_auth: str) -> None:
         """Get the image of a task that will come to this node, so that it starts quickly."""
-        run = TaskRun("", "", api.ContainerSpec(image=reference), registry_auth=registry_auth)
+        container = api.ContainerSpec(image=reference)
+        run = TaskRun("", "", container, registry_auth=registry_auth, is_confined=True)
         image = (await self.provide_image(run)).container.image
         if not is_demo(image):
             await self._runtime.images.unpack(image)

@@ -69,6 +69,19 @@ def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
     return named
 
 
+def check_inherits_nothing(run: TaskRun, mount: api.Mount, options: Mapping[str, str]) -> None:
+    """Raise RuntimeRefused if a deployer's mount would get options that the node has remembered.
+
+    An admin may have bound the volume to any of the node's folders.
+    """
+    if run.is_confined and options and options != dict(mount.volume_options):
+        raise RuntimeRefused(
+            f"The volume {mount.source} has options on this node that a deployer may not use. Ask "
+            "an admin to store them with `swarmctl volume create`, or use another name.",
+            "mounts",
+        )
+
+
 def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
     return [mount.source for mount in mounts if is_named_volume(mount)]
 

@@ -161,6 +161,8 @@ class TaskRun:
     engine_networks: tuple[api.NetworkReference, ...] = ()
     # With "host", the task shares the machine's network. With "none", it has only loopback.
     predefined_network: str = ""
+    # True if a deployer has written the spec. The task must then get nothing that the spec lacks.
+    is_confined: bool = False
 
     def with_image(self, image: str) -> TaskRun:
         container = deepcopy(self.container)

@@ -204,7 +204,7 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
     if service is not None:
         entry.service_name = service.name
         entry.stack, entry.created_at_ns = project_of(spec), service.meta.created_at_ns
-        entry.first_hostname = first_hostname_of(spec)
+        entry.first_hostname, entry.confined = first_hostname_of(spec), spec.confined
         entry.ports.extend(ingress_ports(service.ports))
         entry.networks.extend(overlay_networks_of(spec.task))
         # Tasks can't reach each other over the ingress network, so its virtual IP needs no rules.

@@ -175,15 +175,17 @@ class NameTable:
             for key in dict.fromkeys(keys)
             for record in self._records.get(key, {}).values()
             if record.service.stack == asker.stack
-            or not (is_reserved or self._is_outranked_twin(asker, record))
+            or not (
+                is_reserved or _is_private(key[1], record) or self._is_outranked_twin(asker, record)
+            )
         ]
         if not found:
             return None
 
-        def rank(network_id: str, record: _Record) -> tuple[bool, int, int, bool, bool]:
-            is_foreign, age = _rank_stack(asker, record)
+        def rank(network_id: str, record: _Record) -> tuple[int, int, int, bool, bool]:
+            distance, age = _rank_stack(asker, record)
             is_clear = not self._networks_by_id[network_id].spec.encrypted
-            return is_foreign, record.kind, age, is_clear, not record.is_primary
+            return distance, record.kind, age, is_clear, not record.is_primary
 
         best_network_id, best = min(found, key=lambda pair: rank(*pair))
         sharing = [
@@ -252,10 +254,25 @@ def _is_starting(backend: api.IngressBackend) -> bool:
     return backend.desired_state == api.TASK_STATE_RUNNING and not backend.ready
 
 
-def _rank_stack(asker: Asker, record: _Record) -> tuple[bool, int]:
-    """Return a sort key that puts the asker's stack first, and other services oldest first."""
-    is_foreign = record.service.stack != asker.stack
-    return is_foreign, record.service.created_at_ns if is_foreign else 0
+def _rank_stack(asker: Asker, record: _Record) -> tuple[int, int]:
+    """Return a sort key that puts the asker's stack first, and other services oldest first.
+
+    Names that a deployer has chosen come last, so that they take no name from another stack.
+    """
+    service = record.service
+    if service.stack == asker.stack:
+        return 0, 0
+    is_chosen = service.confined and record.kind != _Kind.FULL_NAME
+    return 1 + is_chosen, service.created_at_ns
+
+
+def _is_private(name: str, record: _Record) -> bool:
+    """Return True if only the service's own stack may get this record.
+
+    A deployer could otherwise answer for a host such as api.example.com.
+    """
+    is_chosen = record.kind in (_Kind.ALIAS, _Kind.HOSTNAME)
+    return record.service.confined and is_chosen and "." in name.removeprefix("tasks.")
 
 
 def _rank_network(network: api.Network) -> tuple[bool, str]:

@@ -83,9 +83,11 @@ class Plan:
         task_id: str,
         addresses: Iterable[api.NetworkAddress],
         host_ports: Iterable[api.PortConfig] = (),
+        *,
+        is_build: bool = False,
     ) -> None:
         """Register a local task. Call this before its network interfaces are created."""
-        task = LocalTask(tuple(addresses), tuple(host_ports))
+        task = LocalTask(tuple(addresses), tuple(host_ports), is_build)
         self._store_row(self.topology.tasks, task_id, task, self.topology.plan_task)
 
     def remove_task(self, task_id: str) -> None:

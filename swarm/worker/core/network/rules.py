@@ -80,6 +80,8 @@ table ip swarm {
   map homes { type ipv4_addr : verdict; }
   # Each address of a task on this node is paired with itself, as nft can't compare two fields.
   set selves { type ipv4_addr . ipv4_addr; }
+  # Image builds have these addresses.
+  set builds { type ipv4_addr; }
   # The tasks with these addresses are stopping or have just ended.
   set leaving { type ipv4_addr; counter; }
   # These subnets belong to encrypted networks.
@@ -150,6 +152,8 @@ table ip swarm {
     # The machine reaches tasks only through published ports.
     iifname "up" ct status dnat accept
     iifname "up" drop
+    # A build shares its subnet with the tasks that have no network, but must not reach them.
+    ip saddr @builds oifname != "up" reject with icmp type admin-prohibited
     ip saddr vmap @nets
     # A sender that is on no network is a client of another node's published port.
     iifname "vx*" oifname "t-*" accept

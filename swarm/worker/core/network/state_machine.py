@@ -219,11 +219,11 @@ class NetworkCore:
             self._defer_effect(effects.WatchPeers(sorted(watched)))
 
     def _add_build(self, build_id: str) -> None:
-        """Link an image build to the router like a task that has no networks."""
+        """Link an image build to the router like a task that has no networks, but apart from all."""
         address = self._stored.choose_local_address(build_id)
         self._stored.build_addresses[build_id] = address
         self._await_links(build_id, _Links([address], ()))
-        self.plan.set_task(build_id, [address])
+        self.plan.set_task(build_id, [address], is_build=True)
         self._out.append(effects.SetLocalTask(Asker(build_id, [address])))
 
     def _await_links(self, task_id: str, links: _Links) -> None:

@@ -34,6 +34,7 @@ class LocalTask:
 
     addresses: Sequence[api.NetworkAddress]
     host_ports: Sequence[api.PortConfig] = ()
+    is_build: bool = False
 
 
 @dataclass
@@ -109,6 +110,8 @@ class Topology:
             yield Route(f"{address}/32", "", device)
             yield Element("own", (device, address))
             yield Element("selves", (address, address))
+            if task.is_build:
+                yield Element("builds", (address,))
             home = name_home_chain(str(parse_subnet(link.address)))
             yield Chain(home)
             yield Element("homes", (address,), (f"jump {home}",))

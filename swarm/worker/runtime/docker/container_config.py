@@ -54,8 +54,9 @@ def container_config(
             CLUSTER_LABEL: identity.cluster_id,
             NODE_LABEL: identity.node_id,
             TASK_LABEL: run.task_id,
-            **({ADDRESS_LABEL: run.address} if run.networks else {}),
-            **({PORTS_LABEL: " ".join(ports)} if ports else {}),
+            # Our labels are set even if they are empty, or the image's labels would fill them in.
+            ADDRESS_LABEL: run.address if run.networks else "",
+            PORTS_LABEL: " ".join(ports),
         },
         "StdinOnce": spec.open_stdin and spec.attach_first,
         # Store `attach_first` in Docker, so that a restarted agent still knows to expect a client.

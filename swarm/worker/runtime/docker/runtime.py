@@ -230,6 +230,7 @@ class DockerRuntime(port.Runtime):
             for name in sorted(set(volume_names(mounts))):
                 lock = self._lock_by_volume.setdefault(name, asyncio.Lock())
                 await locked.enter_async_context(lock)
+            await self.volumes.check_options(run)
             await self.volumes.renew_moved(volume_names(mounts))
             try:
                 config = await self._build_config(run, files, image)
@@ -253,10 +254,7 @@ class DockerRuntime(port.Runtime):
         mounts += await asyncio.to_thread(list_read_only_submounts, mounts)
         config = container_config(run.with_mounts(mounts), self._identity, files, image)
         # Docker's own list of mounts doesn't name the volumes of subpaths.
-        if volumes := self._written_volumes_by_task[run.task_id]:
-            config["Labels"][VOLUMES_LABEL] = " ".join(volumes)
-        else:
-            config["Labels"].pop(VOLUMES_LABEL, None)
+        config["Labels"][VOLUMES_LABEL] = " ".join(self._written_volumes_by_task[run.task_id])
         if pids_limit := default_pids_limit():
             config["HostConfig"].setdefault("PidsLimit", pids_limit)
         return config

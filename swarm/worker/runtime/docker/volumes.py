@@ -12,11 +12,11 @@ from typing import Any, cast
 from aiodocker import Docker, DockerError
 
 from swarm import api
-from swarm.model.volumes import is_anonymous_name
+from swarm.model.volumes import is_anonymous_name, is_named_volume
 from swarm.worker.runtime.docker.errors import describe_error, engine_errors
 from swarm.worker.runtime.docker.logs import unix_ns
-from swarm.worker.runtime.mounts import is_on_local_disk
-from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused
+from swarm.worker.runtime.mounts import check_inherits_nothing, is_on_local_disk, volume_names
+from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import Volumes, node_volume
 
 
@@ -138,6 +138,14 @@ class DockerVolumes(Volumes):
                 if error.status not in (404, 409):
                     raise
             (self._adopted / name).unlink(missing_ok=True)
+
+    async def check_options(self, run: TaskRun) -> None:
+        """Raise RuntimeRefused if Docker would add a volume's options to a deployer's mount."""
+        mounts = [*filter(is_named_volume, run.container.mounts)] if run.is_confined else []
+        for shown in await self._list_matching({"name": volume_names(mounts)}) if mounts else ():
+            driver = {} if shown["Driver"] == "local" else {"driver": shown["Driver"]}
+            for mount in (mount for mount in mounts if mount.source == shown["Name"]):
+                check_inherits_nothing(run, mount, {**(shown.get("Options") or {}), **driver})
 
     async def renew_moved(self, names: Collection[str]) -> None:
         """Give volumes that have moved to another node an empty folder, so that tasks can start."""

@@ -30,7 +30,7 @@ from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options
 from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
 from swarm.worker.runtime.monitored.task_dir import NEVER, TaskDir
-from swarm.worker.runtime.mounts import container_mounts, volume_names
+from swarm.worker.runtime.mounts import check_inherits_nothing, container_mounts, volume_names
 from swarm.worker.runtime.oci import bundle, cgroup, execution
 from swarm.worker.runtime.oci.container import main_command
 from swarm.worker.runtime.oci.execution import start_failure
@@ -223,6 +223,8 @@ class OciRuntime(MonitoredRuntime):
 
         with self._volumes.reserve_for(run.task_id, run.container.mounts):
             mounts = await asyncio.to_thread(self._volumes.claim, run.container.mounts)
+            for given, completed in zip(run.container.mounts, mounts, strict=True):
+                check_inherits_nothing(run, given, dict(completed.volume_options))
             may_hang = any(mount.volume_options for mount in mounts)
             threads = self._volume_mounts.threads if may_hang else None
             await asyncio.get_running_loop().run_in_executor(threads, build, mounts)

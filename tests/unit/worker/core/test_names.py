@@ -152,3 +152,15 @@ def test_only_replicas_see_their_starting_peers(name):
 def test_namesake_task_answers_while_none_is_ready(other, host):
     service = build_service("wiki_zk", "wiki", 10, ("zk", STARTING), ("zk", other), each_task=True)
     assert resolve("zk", [service]) == [f"10.0.3.{host}"]
+
+
+def test_deployer_takes_no_name_from_another_stack() -> None:
+    taker = build_service("shop_db", "proxy", 10, ("api.example.com", READY), confined=True)
+    taker.networks[0].aliases.extend(["mq-1", "blog_db", "pay.example.com"])
+    blog = build_service("blog_db", "proxy", 20, ("mq-1", READY))
+    for name, expected in ("db", 20), ("blog_db", 20), ("mq-1", 21), ("shop_db", 10):
+        assert resolve(name, [taker, blog]) == [f"10.0.1.{expected}"]
+    assert resolve("db", [taker]) == ["10.0.1.10"]
+    for name in ("api.example.com", "pay.example.com"):
+        assert resolve(name, [taker]) == []
+        assert resolve(name, [taker], "shop_web")
