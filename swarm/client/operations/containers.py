@@ -12,7 +12,7 @@ from itertools import chain
 from signal import SIGKILL
 
 from swarm import api
-from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client import Client, NotFoundError, RefusedError, SwarmError
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.deployment_monitor import describe_lost_task
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
@@ -138,9 +138,12 @@ def prune_containers(client: Client, filters: Filters = NO_FILTERS) -> list[Cont
         if container.stays_stopped
         and should_prune(Prunable(container.service.meta.created_at_ns, container.labels))
     ]
+    removed: list[Container] = []
     for container in chosen:
-        remove_if_exists(client, container.service.id)
-    return chosen
+        with suppress(RefusedError):  # A deployer prunes only the containers of their own stacks.
+            remove_if_exists(client, container.service.id)
+            removed.append(container)
+    return removed
 
 
 def remove_if_exists(client: Client, service_id: str) -> None:

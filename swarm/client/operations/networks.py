@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from swarm import api
-from swarm.client import Client, InUseError, NotFoundError, SwarmError
+from swarm.client import Client, InUseError, NotFoundError, RefusedError, SwarmError
 from swarm.client.operations.container_lookup import IsServiceError, find_container, list_containers
 from swarm.client.operations.convergence import wait_for_service
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
@@ -54,7 +54,8 @@ def prune_networks(client: Client, filters: Filters = NO_FILTERS) -> list[str]:
     for unused in find_networks(client, {"dangling": ["true"]}):
         if should_prune(Prunable(unused.meta.created_at_ns, unused.spec.annotations.labels)):
             # A network that looks unused may still be in use by a service that is mid-update.
-            with suppress(InUseError, NotFoundError):
+            # A deployer prunes only the networks of their own stacks.
+            with suppress(InUseError, NotFoundError, RefusedError):
                 client.networks.remove(unused.id)
                 names.append(unused.spec.annotations.name)
     return names

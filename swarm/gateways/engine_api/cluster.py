@@ -53,7 +53,9 @@ def _unlock_swarm(request: Request) -> None:
 
 def _inspect_swarm(request: Request) -> Json:
     view = request.client.cluster.get()
-    tokens = request.client.cluster.join_tokens()
+    tokens = api.JoinTokensResponse()
+    if request.client.users.get_caller().user.spec.role == api.USER_ROLE_ADMIN:
+        tokens = request.client.cluster.join_tokens()
     shown = cluster_to_json(view.cluster, tls_info_to_json(view.cluster.root_certificate_pem))
     return shown | {"JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}}
 

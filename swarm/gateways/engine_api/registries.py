@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm import api
-from swarm.client import NotFoundError, SwarmError
+from swarm.client import NotFoundError, RefusedError, SwarmError
 from swarm.gateways.engine_api.protocol import (
     Request,
     Response,
@@ -36,6 +36,8 @@ def _pull_image(request: Request) -> Stream | Response:
     known = {row.id for row in request.client.images.list()}
     try:
         *_, result = request.client.images.pull(name, registry_auth=auth)
+    except RefusedError:
+        raise
     except SwarmError as error:
         if "is not in the registry" in error.reason:
             return Response(404, {"message": f"No such image: {name}. {error.reason}"})

@@ -95,6 +95,7 @@ _WATCHED_TABLES = (
 )
 # `ps` runs on the node. With other arguments it could be tricked into showing other processes.
 _PS_ARGUMENTS = ("", "-ef", "aux")
+_NO_PULL = "Use it in a service, whose nodes pull it themselves, or ask an admin."
 _REMOVE_IMAGES = "Remove your own images with `swarmctl image rm`."
 
 
@@ -123,9 +124,9 @@ def check_call(view: View, user: api.User, method: str, request: Message) -> Non
         require_stack(user, named.stack, named.action)
         if isinstance(named.entered, api.Service | api.Task):
             _check_entry(view, user, named.entered, named.action)
+    _check_options(view, user, request)
     for name in _image_names(view, request):
         check_image_name(view, user, name)
-    _check_options(view, user, request)
     _pin_references(view, request)
     _confine_request(view, user, request)
 
@@ -288,6 +289,10 @@ def _check_options(view: View, user: api.User, request: Message) -> None:
                 action = f"watch the table of each {noun_of(hidden[0])}"
         case api.PruneImagesRequest() if request.only_caches or not request.image_ids:
             raise refuse(user, "prune the images and caches of all stacks", _REMOVE_IMAGES)
+        case api.PullImageRequest():
+            for name in _image_names(view, request):
+                if not owns_stack(user, stack_of_image_name(view, name)):
+                    raise refuse(user, f"pull {name} into the cluster for all stacks", _NO_PULL)
         case api.RemoveVolumesRequest() if request.kept:
             action = "remove kept folders"
         case api.ListProcessesRequest() if request.ps_args not in _PS_ARGUMENTS:

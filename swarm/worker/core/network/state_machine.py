@@ -219,7 +219,7 @@ class NetworkCore:
             self._defer_effect(effects.WatchPeers(sorted(watched)))
 
     def _add_build(self, build_id: str) -> None:
-        """Link an image build to the router like a task that has no networks, but apart from all."""
+        """Link an image build to the router so that it reaches only what is outside the cluster."""
         address = self._stored.choose_local_address(build_id)
         self._stored.build_addresses[build_id] = address
         self._await_links(build_id, _Links([address], ()))

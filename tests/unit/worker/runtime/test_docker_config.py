@@ -38,6 +38,8 @@ def test_minimal_task_keeps_the_images_defaults():
         "swarm.cluster.id": "c1",
         "com.docker.swarm.node.id": "n1",
         "com.docker.swarm.task.id": "t1",
+        "swarm.task.address": "",
+        "swarm.task.ports": "",
     }
 
 
