@@ -18,6 +18,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
 from swarm.manager.core.validate.node import join, new_node
 from swarm.model.host_access import KINDS
+from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.simulation import control
 from swarm.simulation.agent_host import AgentHost
 from swarm.simulation.containers import Containers
@@ -69,6 +70,8 @@ class Machine:
             routes=[MACHINE_ROUTE],
             volume_key=api.VolumeKey(digest=hashlib.sha256(name.encode()).digest()),
         )
+        if "users" in cluster.scenario.workloads and len(cluster.machines) == 1:
+            self.description.engine.runtime = PROCESS_RUNTIME
         self.router = Router(self)
         self.containers = Containers(
             cluster.loop,

@@ -123,6 +123,7 @@ WORKLOADS = {
     "long_stops": 1,
     "rebalancing": 3,
     "autoscaling": 3,
+    "users": 2,
 }
 
 

@@ -15,6 +15,7 @@ from swarm.simulation.convergence import why_not_converged
 from swarm.simulation.databases import DatabaseUser, follow_advice
 from swarm.simulation.drills import check_drill
 from swarm.simulation.invariants import files, ingress
+from swarm.simulation.invariants.access import check_audit_log
 from swarm.simulation.invariants.refusals import check_indexes
 from swarm.simulation.loop import spawn
 from swarm.simulation.nemesis import Nemesis
@@ -23,6 +24,7 @@ from swarm.simulation.releases import ReleaseUser
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.transfers import TransferUser
+from swarm.simulation.users import Team
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
 
@@ -102,7 +104,9 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         spawn(loop, cluster.container_user.run(scenario.fault_period_s))
     if "notices" in scenario.workloads:
         spawn(loop, cluster.receiver.run())
-    users: list[ReleaseUser | CanaryUser | DatabaseUser | TransferUser] = []
+    users: list[ReleaseUser | CanaryUser | DatabaseUser | Team | TransferUser] = []
+    if "users" in scenario.workloads:
+        users.append(Team(cluster))
     if "releases" in scenario.workloads:
         users.append(ReleaseUser(cluster))
     if "canaries" in scenario.workloads:
@@ -138,6 +142,7 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     cluster.invariants.history.check_linearizable()
     for host in cluster.managers():
         check_indexes(host.store)
+        check_audit_log(host.store, cluster.invariants.log.accepted_requests)
     if "drills" in scenario.workloads:
         check_drill(cluster)
 

@@ -20,6 +20,7 @@ from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
 from swarm.simulation.health import add_advisory_check
 from swarm.simulation.inspections import inspect_cluster
+from swarm.simulation.invariants.access import TEAM
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
 from swarm.simulation.invariants.volumes import ORDERS
 from swarm.simulation.releases import release_of
@@ -510,7 +511,7 @@ class Client:
 
 def _is_own(spec: api.ServiceSpec) -> bool:
     """Return False for the services and containers that other simulated users look after."""
-    if spec.annotations.name == canaries.SERVICE:
+    if spec.annotations.name == canaries.SERVICE or TEAM in spec.annotations.labels:
         return False
     return not (is_container(spec) or release_of(spec) or ORDERS in spec.annotations.labels)
 

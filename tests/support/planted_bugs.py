@@ -64,6 +64,11 @@ UPDATED = ("an update respects its parallelism", CONVERGES)
 
 # The bugs that seeds rarely find are in tests/simulation/test_scripted_bugs.py.
 BUGS = {
+    "only-new-row-checked": Bug("a user changes only own stacks", needs="users"),
+    "rollback-unchecked": Bug("a deployer gets no host access", needs="users"),
+    "user-without-precondition": Bug("a revoked user changes nothing", needs="users"),
+    "retry-recorded-again": Bug("each change has one audit record", needs="users"),
+    "confinement-ignored": Bug("a deployer's task runs only in a container", needs="users"),
     "anonymous-volume-unrecorded": Bug(WITH_DATA, needs="volumes"),
     "ack-before-fsync": Bug(*LOST),
     "acknowledged-by-state": Bug(*ACKNOWLEDGED),

@@ -11,6 +11,7 @@ from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.simulation.containers import Containers
+from swarm.simulation.invariants.access import AccessInvariants
 from swarm.simulation.invariants.autoscaling import check_autoscaling
 from swarm.simulation.invariants.canaries import CanaryInvariants
 from swarm.simulation.invariants.conditions import check_conditions
@@ -62,6 +63,7 @@ class Invariants:
         self.transfers = TransferInvariants(self.volumes, disk_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
+        self.access = AccessInvariants(mirror)
         self.files = FileInvariants()
         self.updates = UpdateInvariants(mirror)
         self.canaries = CanaryInvariants(mirror)
@@ -128,6 +130,7 @@ class Invariants:
         self.history.took_effect(effects)
         for node in self.log.refused_nodes:
             self.mirror.record_rejected(node)
+        self.access.before_entry(changes, effects)
         for check in (self.carried, self.updates, self.drains):
             check.before_entry(changes)
         for change in changes:
@@ -140,6 +143,7 @@ class Invariants:
         self.expiry.check_entry(changes, {revision for _, revision in effects})
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
+        self.access.check_entry(changes)
         self.transfers.check_entry(changes)
         self.outages.check_entry(changes)
         self.moves.check_entry(changes)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 from swarm import api
 from swarm.manager.core import effects as fx
@@ -170,6 +171,7 @@ class CommittedLog:
 
     def _compare_tables(self, who: str, index: int, store: Store) -> None:
         state = (store.store_version, store.remembered_requests, *map(store.digest, TABLES))
+        state += (crc32(b"".join(record.written for record in store.audit.all_records())),)
         known = self._state_at.setdefault(index, state)
         if known != state:
             raise Violation(

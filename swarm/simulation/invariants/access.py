@@ -1,0 +1,94 @@
+"""Checks users' rights and the audit log. It shares no code with `manager/core/rights/`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from fnmatch import fnmatchcase
+
+from swarm import api
+from swarm.manager.core.store import Store, StoreChange, StoreObject
+from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.stacks import STACK_LABEL
+from swarm.simulation.invariants.mirror import Mirror, split_transactions
+from swarm.simulation.violation import Violation
+
+# The ids of the team's requests are TEAM.USER.NUMBER, and its services have this label.
+TEAM = "team"
+STACKS = ("shop", "pr-1", "bank")
+
+
+class AccessInvariants:
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+        # Only the users who have a token are listed.
+        self._user_by_name: dict[str, api.UserSpec] = {}
+        # The service id and number of each revision by a deployer without host access.
+        self._confined: set[tuple[str, int]] = set()
+
+    def before_entry(
+        self, changes: Sequence[StoreChange], effects: Iterable[tuple[str, int]]
+    ) -> None:
+        request_by_version = {version: request_id for request_id, version in effects}
+        for made in split_transactions(changes):
+            team, name, *_ = *request_by_version.get(made[0].store_version, "").split("."), ""
+            for change in made:
+                if team == TEAM and name != "root":
+                    self._check_change(name, change)
+                if isinstance(user := change.row, api.User):
+                    self._user_by_name.pop(user.spec.annotations.name, None)
+                    if change.new is not None and user.tokens:
+                        self._user_by_name[user.spec.annotations.name] = user.spec
+
+    def _check_change(self, name: str, change: StoreChange) -> None:
+        user = self._user_by_name.get(name)
+        if user is None:
+            raise Violation("a revoked user changes nothing", f"{name} at {change.store_version}")
+        for row in (change.old, change.new):
+            stack = self._stack_of(row, is_new=row is change.new)
+            is_own = stack is None or any(fnmatchcase(stack, own) for own in user.stacks)
+            if not is_own or user.role != api.USER_ROLE_DEPLOYER:
+                raise Violation("a user changes only own stacks", f"{name} changes {stack}")
+        if isinstance(row := change.new, api.ServiceRevision) and not user.host_access:
+            self._confined.add((row.service_id, row.revision))
+            task = row.spec.task
+            container = task.container
+            if (
+                container.capability_add
+                or container.sysctls
+                or task.log_driver.name
+                or not task.networks
+            ):
+                raise Violation("a deployer gets no host access", f"{name} writes {row.id}")
+
+    def _stack_of(self, row: StoreObject | None, *, is_new: bool) -> str | None:
+        """Return a row's stack, or None if another row of the transaction decides."""
+        match row:
+            case api.Release():
+                return row.stack
+            case api.ServiceRevision() if is_new:
+                return row.spec.annotations.labels[STACK_LABEL]
+            case api.Service() if not is_new:
+                return self._mirror.spec_of(row).annotations.labels[STACK_LABEL]
+            case api.Service() | api.ServiceRevision() | None:
+                return None
+            case _:
+                return "no stack"
+
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        for task in (change.new for change in changes if isinstance(change.new, api.Task)):
+            nodes = self._mirror.nodes.get(task.node_id, ())
+            is_bare = nodes and all(n.description.engine.runtime == PROCESS_RUNTIME for n in nodes)
+            if is_bare and (task.service_id, task.revision) in self._confined:
+                raise Violation(
+                    "a deployer's task runs only in a container", f"{task.id} is on {task.node_id}"
+                )
+
+
+def check_audit_log(store: Store, accepted_requests: Iterable[str]) -> None:
+    """Check that the users' records are those of their accepted requests, in the same order."""
+    parts = (request_id.split(".") for request_id in accepted_requests)
+    expected = [words[1] for words in parts if words[0] == TEAM and words[1] != "root"]
+    callers = (record.to_message().caller for record in store.audit.all_records())
+    recorded = [caller.who for caller in callers if caller.user_id]
+    if recorded != expected:
+        raise Violation("each change has one audit record", f"{recorded} instead of {expected}")
