@@ -118,6 +118,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("bank")
     write_busybox(folder / "base.tar", "base")
     (folder / "key").write_text(MARKER)
+    (folder / "password").write_text(MARKER * 2)
     (folder / "compose.yml").write_text(BANK)
     with closing(Clusters()) as clusters:
         made = clusters.up(3, 1, "oci")
@@ -125,7 +126,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         for name in ("proxy", "other"):
             made.do("network", "create", name)
         made.do("stack", "deploy", "--detach", "-c", f"{folder}/compose.yml", "bank")
-        made.do("backup-target", "add", "--password-file", f"{folder}/key", "offsite", "node:n4")
+        made.do(
+            "backup-target", "add", "--password-file", f"{folder}/password", "offsite", "node:n4"
+        )
         until(lambda: MARKER in made.do("service", "logs", "bank_db"))
         until(lambda: MARKER in made.do("service", "ps", "--no-trunc", "bank_broken"))
         yield made

@@ -105,9 +105,11 @@ def _check_revision(subject: Subject, row: api.ServiceRevision) -> None:
     old = view.spec(service.id, service.revision) if service is not None else None
     _check_spec(subject, old.annotations if old is not None else None, row.spec)
     if SNAPSHOT_BEFORE.label in labels or SNAPSHOT_AFTER.label in labels:
-        # These commands run in the present tasks, which may have an admin's older spec.
+        # These commands run in any of the service's tasks, which may have an admin's older spec.
         tasks = view.tasks_of_service(row.service_id)
-        for revision in {task.revision for task in tasks if not is_terminal(task)}:
+        revisions = {task.revision for task in tasks if not is_terminal(task)}
+        revisions |= {service.task_revision, service.stable_revision} if service else set()
+        for revision in sorted(revisions - {0}):
             action = f"run snapshot commands in {subject.name}"
             require_no_excess(view, subject.user, view.spec(row.service_id, revision), action)
 

@@ -153,7 +153,8 @@ class _Steps:
         task_ids = (
             task.id
             for task in find_users(view, transfer.volumes, transfer.node_id)
-            if task.service_name == spec.annotations.name
+            if replica is not None
+            and task.service_id == replica.service.id
             and task.status.state == task.desired_state == api.TASK_STATE_RUNNING
         )
         # Only the target that the labels name has rules. Backups elsewhere never expire.
