@@ -127,7 +127,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             made.do("network", "create", name)
         made.do("stack", "deploy", "--detach", "-c", f"{folder}/compose.yml", "bank")
         made.do(
-            "backup-target", "add", "--password-file", f"{folder}/password", "offsite", "node:n4"
+            "backup-target", "add", "--password-file", f"{folder}/password", "offsite", "node:worker-1"
         )
         until(lambda: MARKER in made.do("service", "logs", "bank_db"))
         until(lambda: MARKER in made.do("service", "ps", "--no-trunc", "bank_broken"))
@@ -328,7 +328,7 @@ def test_build_reaches_no_other_build_and_no_task(cluster: Cluster, deployer: Us
 
 
 def test_volume_keeps_no_options_from_an_admin(cluster: Cluster, deployer: User) -> None:
-    flags = "-q --name shop_etc --network none --stop-signal KILL --constraint node.hostname==n1"
+    flags = "-q --name shop_etc --network none --stop-signal KILL --constraint node.hostname==manager-1"
     options = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/etc"
     line = f"service create {flags} --mount src=shop_etc,dst=/v,{options} base sleep 1d"
     cluster.do(*line.split())
@@ -354,7 +354,7 @@ def test_deployer_runs_the_shop_and_its_backups(
     )
     line = "stack deploy --detach=false -c example/compose.yaml shop"
     deployer.run(line)
-    assert read_title(cluster.address("n1"))
+    assert read_title(cluster.address("manager-1"))
     assert "Image shop-web:latest is up to date" in deployer.run(line)
     deployer.run("volume backup shop_data")
     assert len(deployer.run("volume backups -q shop_data").split()) == 1
