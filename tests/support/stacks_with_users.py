@@ -90,6 +90,6 @@ class StacksWithUsers(SmallCluster):
         return self.live(self.id_of(name))[-1]
 
     def show(self, caller: api.Caller, answer: Message):
-        shown = type(answer)()
-        list(rights.copy_visible(self.store, self.user_of(caller), answer, shown))
+        shown = copy_with(answer)
+        list(rights.hide_fields(self.store, self.user_of(caller), shown))
         return shown

@@ -24,6 +24,7 @@ from swarm.manager.core import audit, rights
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.errors import Refused
 from swarm.manager.errors import Unavailable
+from swarm.model.messages import copy_with
 from swarm.security.certificates import Role
 
 # These methods must work without a leader, so they trust this manager's own copy of the users.
@@ -160,8 +161,9 @@ class _Call:
         user = self._first_user if self._first_user and not is_stream else self.confirm_user()
         if rights.is_admin(user):
             return answer
-        shown = type(answer)()
-        for _ in rights.copy_visible(self._control.store, user, answer, shown):
+        # A stream may keep an answer, to compare the next one with it.
+        shown = copy_with(answer) if is_stream else answer
+        for _ in rights.hide_fields(self._control.store, user, shown):
             await asyncio.sleep(0)
         return shown
 

@@ -1,4 +1,4 @@
-"""Copies from an answer what its reader may see.
+"""Removes from an answer what its reader may not see.
 
 People put passwords into most fields of a spec, and error messages quote these fields. So the
 tables list what is shown of other stacks, and a new field is hidden until somebody adds it here.
@@ -6,9 +6,7 @@ tables list what is shown of other stacks, and a new field is hidden until someb
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
-from typing import Any
 
-from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from swarm import api
@@ -22,9 +20,10 @@ from swarm.manager.core.rights.ownership import (
 )
 from swarm.manager.core.store import View
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
+from swarm.model.messages import copy_with
 from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 
-# The copying pauses after this many items of a list, which take a few milliseconds.
+# The work pauses after this many items of a list, which take a few milliseconds.
 _ITEMS_PER_TURN = 100
 # These labels hold commands and the node's paths.
 _HIDDEN_LABELS = (ORIGINAL_SETTINGS_LABEL, SNAPSHOT_BEFORE.label, SNAPSHOT_AFTER.label)
@@ -110,40 +109,66 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Problem: "id subject subject_id name stack is_warning since_ns episode cause_id",
     api.WatchEvent: "object deleted",
     api.Object: "node service service_revision task network secret config",
-    api.ClusterEvent: "store_version at_ns kind action id",
+    api.ClusterEvent: "store_version at_ns kind action id attributes",
     api.LogLine: "task_id node_id timestamp_ns",
 }
 
 
-def copy_visible(view: View, user: api.User, answer: Message, shown: Message) -> Iterator[None]:
-    """Copy into `shown` what a user who isn't an admin may see of an answer.
+def hide_fields(view: View, user: api.User, answer: Message) -> Iterator[None]:
+    """Clear the fields of an answer that a user who isn't an admin may not see, in place.
 
-    Yield now and then, so that a long list doesn't hold up the caller's other work.
+    This is done only when the iterator has ended. It yields so that a long list holds up nothing.
     """
     reader = _Reader(view, user)
-    if reader.sees_whole(answer):
-        shown.CopyFrom(answer)
+    if type(answer) in PUBLIC_TYPES or reader.is_own(answer):
         return
-    names = _public_names(type(answer)) if type(answer) in PUBLIC_FIELDS else None
-    for field, value in answer.ListFields():
-        if names is not None and field.name not in names:
-            continue
-        if field.is_repeated and field.message_type is not None:
-            for start in range(0, len(value), _ITEMS_PER_TURN):
-                if start:
-                    yield
-                reader.copy_field(field, value[start : start + _ITEMS_PER_TURN], shown)
-        else:
-            reader.copy_field(field, value, shown)
+    for number, part in enumerate(_clear_fields(answer, is_answer=True), 1):
+        reader.hide_part(part)
+        if number % _ITEMS_PER_TURN == 0:
+            yield
+
+
+def _clear_fields(message: Message, *, is_answer: bool = False) -> Iterator[Message]:
+    """Clear the fields that aren't public, and yield the remaining parts that may have more."""
+    hidden, opened = _split_fields(type(message), is_answer)
+    for name in hidden:
+        message.ClearField(name)
+    for name, is_repeated in opened:
+        if is_repeated:
+            yield from getattr(message, name)
+        elif message.HasField(name):
+            yield getattr(message, name)
 
 
 @cache
-def _public_names(message_type: type[Message]) -> frozenset[str]:
-    return frozenset(PUBLIC_FIELDS.get(message_type, "").split())
+def _split_fields(
+    message_type: type[Message], is_answer: bool
+) -> tuple[list[str], list[tuple[str, bool]]]:
+    """Return the hidden fields, and (name, is repeated) for each part that isn't wholly public."""
+    fields = message_type.DESCRIPTOR.fields
+    default = " ".join(field.name for field in fields) if is_answer else ""
+    public = PUBLIC_FIELDS.get(message_type, default).split()
+    whole = {one.DESCRIPTOR for one in PUBLIC_TYPES}
+    opened = [
+        (field.name, field.is_repeated)
+        for field in fields
+        if field.name in public and (kind := field.message_type) is not None
+        if kind not in whole and not kind.GetOptions().map_entry
+    ]
+    return [field.name for field in fields if field.name not in public], opened
+
+
+def _hide_foreign(message: Message) -> None:
+    """Keep only the public fields of a message, and of all its parts."""
+    for part in _clear_fields(message):
+        _hide_foreign(part)
+    if isinstance(message, api.Annotations):
+        for key in _HIDDEN_LABELS:
+            message.labels.pop(key, None)
 
 
 class _Reader:
-    """Copies the parts of one answer. Many tasks share a service, so it remembers their owners."""
+    """Decides about the parts of one answer. Many tasks share a service, so it remembers owners."""
 
     def __init__(self, view: View, user: api.User) -> None:
         self._view = view
@@ -152,16 +177,39 @@ class _Reader:
         self._stack_of_service: Callable[[str, int], str] = cache(partial(stack_of_service, view))
         self._public_spec_by_revision: dict[tuple[str, int], api.ServiceSpec] = {}
 
-    def sees_whole(self, message: Message) -> bool:
-        return type(message) in PUBLIC_TYPES or self._is_own(message)
+    def hide_part(self, message: Message) -> None:
+        is_own = self.is_own(message)
+        if is_own is None:
+            for part in _clear_fields(message):
+                self.hide_part(part)
+        elif not is_own:
+            self._hide_object(message)
 
-    def _is_own(self, message: Message) -> bool:
+    def _hide_object(self, message: Message) -> None:
+        if isinstance(message, api.TaskView):
+            key = message.task.service_id, message.task.revision
+            if key not in self._public_spec_by_revision:
+                self._public_spec_by_revision[key] = spec = copy_with(message.spec)
+                _hide_foreign(spec)
+            message.ClearField("spec")
+            _hide_foreign(message)
+            message.spec.CopyFrom(self._public_spec_by_revision[key])
+            return
+        _hide_foreign(message)
+        if isinstance(message, api.Problem):
+            message.text = _HIDDEN_PROBLEM
+        elif isinstance(message, api.ClusterEvent):
+            for key in [key for key in message.attributes if not _is_public(message.kind, key)]:
+                del message.attributes[key]
+
+    def is_own(self, message: Message) -> bool | None:
+        """Return True if the user may see the whole message, and None if its parts decide."""
         view = self._view
         match message:
+            case api.TaskView() | api.PlacedTask():
+                stack = self._stack_of_service(message.task.service_id, message.task.revision)
             case api.Task():
                 stack = self._stack_of_service(message.service_id, message.revision)
-            case api.TaskView() | api.PlacedTask():
-                return self._is_own(message.task)
             case api.ServiceView():
                 stack = stack_of_annotations(message.spec.annotations)
             case api.ServiceSpec():
@@ -169,7 +217,7 @@ class _Reader:
             case api.LogLine():
                 # The stream was checked, but an admin may have moved its service to another stack.
                 task = view.task(message.task_id)
-                return task is None or self._is_own(task)
+                return task is None or self.is_own(task)
             case api.WaitingTasks() | api.FailingSlot():
                 stack = stack_of_service_name(view, message.service_name)
             case api.Problem(subject="service"):
@@ -180,7 +228,8 @@ class _Reader:
             case api.ClusterEvent():
                 stack = self._stack_of_event(message)
             case api.ExplainResponse():
-                return not message.HasField("node")  # `check_call` has checked a service or a task.
+                # `check_call` has checked a service or a task.
+                return None if message.HasField("node") else True
             case api.GetImageResponse() if self._user.spec.role == api.USER_ROLE_DEPLOYER:
                 return True  # A deployer can run or save any image, and so read its config.
             case api.GetImageResponse():
@@ -194,7 +243,7 @@ class _Reader:
             ):
                 stack = stack_of_row(view, message)
             case _:
-                return False
+                return None
         return self._owns(stack)
 
     def _stack_of_event(self, event: api.ClusterEvent) -> str:
@@ -206,52 +255,8 @@ class _Reader:
         transfer = view.get(api.Transfer, event.id) if event.kind == "transfer" else None
         return stack_of_row(view, transfer) if transfer is not None else ""
 
-    def copy_field(self, field: FieldDescriptor, value: Any, shown: Message) -> None:
-        kind = field.message_type
-        if kind is None and not field.is_repeated:
-            setattr(shown, field.name, value)
-            return
-        target = getattr(shown, field.name)
-        if kind is None:
-            target.extend(value)
-        elif not field.is_repeated:
-            self._copy_message(value, target)
-        elif field.name in ("labels", "registry_digests"):
-            target.update(_without_hidden_labels(value))
-        else:
-            for item in value:
-                self._copy_message(item, target.add())
 
-    def _copy_message(self, message: Message, shown: Any) -> None:
-        if self.sees_whole(message):
-            shown.CopyFrom(message)
-            return
-        shown.SetInParent()
-        names = _public_names(type(message))
-        for field, value in message.ListFields():
-            if field.name == "spec" and isinstance(message, api.TaskView):
-                shown.spec.CopyFrom(self._public_spec_of(message))
-            elif field.name in names:
-                self.copy_field(field, value, shown)
-        if isinstance(message, api.Problem):
-            shown.text = _HIDDEN_PROBLEM
-        elif isinstance(message, api.ClusterEvent):
-            shown.attributes.update(_public_attributes(message))
-
-    def _public_spec_of(self, listed: api.TaskView) -> api.ServiceSpec:
-        key = listed.task.service_id, listed.task.revision
-        if key not in self._public_spec_by_revision:
-            spec = self._public_spec_by_revision[key] = api.ServiceSpec()
-            self._copy_message(listed.spec, spec)
-        return self._public_spec_by_revision[key]
-
-
-def _without_hidden_labels(labels: Mapping[str, str]) -> dict[str, str]:
-    return {key: text for key, text in labels.items() if key not in _HIDDEN_LABELS}
-
-
-def _public_attributes(event: api.ClusterEvent) -> dict[str, str]:
-    if event.kind in _LABELLED_EVENTS:
-        return _without_hidden_labels(event.attributes)
-    attributes = event.attributes.items()
-    return {key: text for key, text in attributes if key.partition(".")[0] in _EVENT_ATTRIBUTES}
+def _is_public(kind: str, attribute: str) -> bool:
+    if kind in _LABELLED_EVENTS:
+        return attribute not in _HIDDEN_LABELS
+    return attribute.partition(".")[0] in _EVENT_ATTRIBUTES

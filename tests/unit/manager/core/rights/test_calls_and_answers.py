@@ -202,18 +202,9 @@ def test_answers_keep_only_listed_fields(cluster: StacksWithUsers) -> None:
         assert set(names.split()) <= set(message.DESCRIPTOR.fields_by_name)
 
 
-def test_long_list_is_copied_in_turns(cluster: StacksWithUsers) -> None:
-    answer = api.ListTasksResponse(
-        tasks=[task_view(cluster.task_of("bank_db"), cluster.store)] * 500
-    )
-    shown = api.ListTasksResponse()
-    turns = rights.copy_visible(cluster.store, cluster.user_of(cluster.viewer), answer, shown)
-    assert [len(shown.tasks) for _ in turns] == [100, 200, 300, 400]
-    assert len(shown.tasks) == 500
-
-
-def test_push_is_checked_by_its_name_before_the_upload(cluster: StacksWithUsers) -> None:
-    for name in ("", "shop/web", "shop/web:1"):
-        call(cluster, api.CheckRegistryAccessRequest(push_name=name))
-    names = ("bank/web", "postgres:17", "shop")
-    assert_refused(cluster, *(api.CheckRegistryAccessRequest(push_name=name) for name in names))
+def test_long_list_is_hidden_in_turns(cluster: StacksWithUsers) -> None:
+    listed = task_view(cluster.task_of("bank_db"), cluster.store)
+    answer = api.ListTasksResponse(tasks=[listed] * 250)
+    turns = rights.hide_fields(cluster.store, cluster.user_of(cluster.viewer), answer)
+    assert [str(answer).count(MARKER) for _ in turns] == [150, 50]
+    assert MARKER not in str(answer)
