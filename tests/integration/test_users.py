@@ -52,3 +52,15 @@ def test_token_works_until_it_is_revoked(swarmctl: Swarmctl) -> None:
         *("user create", "token create", "user update", "token remove"),
         *("user remove", "user remove"),
     ]
+
+
+def test_viewer_sees_other_stacks_without_their_settings(swarmctl: Swarmctl) -> None:
+    eve = swarmctl("user create eve --role viewer --stack shop")[1].strip()
+    for name in ("shop_web", "bank_db"):
+        swarmctl(f"service create -d --name {name} --replicas 0 -e KEY=hunter2 swarm/demo")
+        shown = swarmctl(f"service inspect {name}", eve)[1]
+        assert name in shown
+        assert ("hunter2" in shown) == (name == "shop_web")
+    assert "User eve may not read the logs" in swarmctl("service logs bank_db", eve)[2]
+    assert "needs the role deployer" in swarmctl("service rm shop_web", eve)[2]
+    swarmctl("user rm eve")

@@ -181,9 +181,11 @@ class _Images:
         image_id = self.find_reusable(job)
         if image_id:
             on_output(f"Image {job.names[0]} is up to date\n")
+            # A deployer's digest counts only for one name, so each name needs it.
+            fresh = sorted(self._digest_inputs(job) & self._id_by_digest.keys())
             for name in job.names:
-                if self._find_named(name) != image_id:
-                    self.client.images.tag(image_id, name)
+                if fresh or self._find_named(name) != image_id:
+                    self.client.images.tag(image_id, name, build_digests=fresh)
         else:
             image_id = self._build_image(job, on_output)
         self.id_by_name |= dict.fromkeys(job.names, image_id)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -401,11 +401,13 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
     async def Build(
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
     ) -> AsyncIterator[api.ImageProgress]:
-        async with self._guard(context, "ImageNode", "Build"):
+        async with self._guard(context, "ImageNode", "Build"), AsyncExitStack() as stack:
             first = await anext(aiter(request_iterator), api.BuildImageRequest())
             settings = first.settings
-            use_builder = self._builder.use(settings.confined_user_id)
-            async with use_builder as builder, self._store.scratch_dir() as folder:
+            async with _drain_on_error(context, request_iterator):
+                use_builder = self._builder.use(settings.confined_user_id)
+                builder = await stack.enter_async_context(use_builder)
+            async with self._store.scratch_dir() as folder:
                 sent = folder / "context.tar"
                 portions = (request.data async for request in request_iterator)
                 async with _drain_on_error(context, request_iterator):

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
 
@@ -31,6 +31,7 @@ from tests.unit.manager.core.rights.test_ways_out import ALWAYS_REFUSED, NEEDS_H
 
 pytestmark = needs("buildah", "busybox", "docker")
 
+CONTROL = DESCRIPTOR.services_by_name["Control"]
 BANK = f"""
 services:
   db:
@@ -62,11 +63,11 @@ services:
     environment: [V=%s]
     stop_signal: KILL
     secrets: [key]
-    volumes: ["data:/data"]
+    volumes: ["files:/data"]
     networks: [default, proxy]
     deploy: {update_config: {monitor: 1ms}}
 secrets: {key: {file: key}}
-volumes: {data: }
+volumes: {files: }
 networks: {proxy: {external: true}}
 """
 
@@ -76,7 +77,7 @@ class User:
     """Runs swarmctl with only a token and an empty home folder."""
 
     home: Path
-    token: str
+    token: str = field(repr=False)
 
     def start(self, line: str) -> subprocess.Popen[str]:
         env = {"HOME": str(self.home), "SWARM_TOKEN": self.token, "PYTHONPATH": ":".join(sys.path)}
@@ -127,7 +128,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             made.do("network", "create", name)
         made.do("stack", "deploy", "--detach", "-c", f"{folder}/compose.yml", "bank")
         made.do(
-            "backup-target", "add", "--password-file", f"{folder}/password", "offsite", "node:worker-1"
+            "backup-target",
+            "add",
+            "--password-file",
+            f"{folder}/password",
+            "offsite",
+            "node:worker-1",
         )
         until(lambda: MARKER in made.do("service", "logs", "bank_db"))
         until(lambda: MARKER in made.do("service", "ps", "--no-trunc", "bank_broken"))
@@ -206,7 +212,7 @@ def test_no_way_out_on_any_path(cluster: Cluster, deployer: User) -> None:
     bind = "type=bind,src=/,dst=/host"
     cluster.do("service", "update", "-d", "--mount-add", bind, "shop_web")
     cluster.do("service", "update", "-d", "--mount-rm", "/host", "shop_web")
-    (deployer.home / "bad.yml").write_text((SHOP % 1).replace("data:/data", "/:/host"))
+    (deployer.home / "bad.yml").write_text((SHOP % 1).replace("files:/data", "/:/host"))
     message = "User ci may not mount the node's folder / in service shop_web. Use a volume, or ask"
     with (
         cluster.connect() as admin,
@@ -232,12 +238,15 @@ def test_no_way_out_on_any_path(cluster: Cluster, deployer: User) -> None:
 
 
 def fill_request(request: Message, text: str, depth: int = 0) -> Message:
-    for field in request.DESCRIPTOR.fields:
-        value = getattr(request, field.name)
-        if field.type == field.TYPE_STRING and field.name != "request_id":
-            value.append(text) if field.is_repeated else setattr(request, field.name, text)
-        elif field.message_type and not field.message_type.GetOptions().map_entry and depth < 2:
-            fill_request(value.add() if field.is_repeated else value, text, depth + 1)
+    """Put the text into each of the request's strings."""
+    for part in request.DESCRIPTOR.fields:
+        value = getattr(request, part.name)
+        if part.message_type and not part.message_type.GetOptions().map_entry and depth < 2:
+            fill_request(value.add() if part.is_repeated else value, text, depth + 1)
+        elif part.type == part.TYPE_STRING and part.is_repeated:
+            value.append(text)
+        elif part.type == part.TYPE_STRING and part.name != "request_id":
+            setattr(request, part.name, text)
     return request
 
 
@@ -260,7 +269,6 @@ def call_raw(client: Client, method: MethodDescriptor, request: Message) -> str:
 def test_no_answer_has_another_stacks_marker(
     cluster: Cluster, deployer: User, viewer: User
 ) -> None:
-    methods = DESCRIPTOR.services_by_name["Control"].methods
     with cluster.connect() as admin, deployer.connect() as ci, viewer.connect() as vi:
         broken, secret = admin.services.get("bank_broken").service, admin.secrets.get("bank_key")
         texts = ["bank", "bank_db", "bank_conf", "bank_data", broken.id, secret.id]
@@ -269,14 +277,14 @@ def test_no_answer_has_another_stacks_marker(
         special = [
             *(api.WatchRequest(tables=[one]) for one in api.Table.values()),
             api.WatchRequest(tables=tables, after_store_version=1),
-            api.EventsRequest(since_ns=1),
+            events := api.EventsRequest(since_ns=1),
             api.EventsRequest(since_ns=1, kinds=["container", "volume", "network", "image"]),
             api.WatchProblemsRequest(with_drill=True),
             api.ExplainRequest(service="bank_broken"),
             api.ServiceLogsRequest(references=["bank_db"], options={"stdout": True, "tail": -1}),
         ]
         calls = []
-        for method in methods:
+        for method in CONTROL.methods:
             make = GetMessageClass(method.input_type)
             filled = [make(), *(fill_request(make(), text) for text in texts)]
             calls += [(method, one) for one in (*filled, *special) if isinstance(one, make)]
@@ -289,9 +297,7 @@ def test_no_answer_has_another_stacks_marker(
                 assert not {method.name for (method, _), text in pairs if MARKER in text}
                 assert any("bank_broken" in text for text in answers)
         assert list_versions(admin) == rows
-        assert MARKER in call_raw(
-            admin, methods[0].containing_service.methods_by_name["Events"], special[-5]
-        )
+        assert MARKER in call_raw(admin, CONTROL.methods_by_name["Events"], events)
 
     def guess(content: str) -> list[str]:
         (deployer.home / "guess").write_text(content)
@@ -328,9 +334,15 @@ def test_build_reaches_no_other_build_and_no_task(cluster: Cluster, deployer: Us
 
 
 def test_volume_keeps_no_options_from_an_admin(cluster: Cluster, deployer: User) -> None:
-    flags = "-q --name shop_etc --network none --stop-signal KILL --constraint node.hostname==manager-1"
+    check_inherits_no_options(cluster, deployer)
+
+
+def check_inherits_no_options(cluster: Cluster, deployer: User) -> None:
+    flags = (
+        "-q --name shop_etc --network none --stop-signal KILL --constraint node.hostname==manager-1"
+    )
     options = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/etc"
-    line = f"service create {flags} --mount src=shop_etc,dst=/v,{options} base sleep 1d"
+    line = f"service create {flags} --mount src=shop_etc,dst=/v,{options} shop/web:1 sleep 1d"
     cluster.do(*line.split())
     deployer.run("service update -d --mount-add src=shop_etc,dst=/v shop_etc")
     until(lambda: "a deployer may not use" in deployer.run("service ps --no-trunc shop_etc"))
@@ -346,12 +358,6 @@ def test_deployer_runs_the_shop_and_its_backups(
     text = (folder / "compose.yaml").read_text()
     placed = "deploy:\n      placement: {constraints: [node.role==manager]}\n"
     (folder / "compose.yaml").write_text(text.replace("deploy:\n", placed, 1))
-    until(
-        lambda: (
-            "shop_data" not in deployer.run("volume ls -q")
-            or deployer.run("volume prune -af") is None
-        )
-    )
     line = "stack deploy --detach=false -c example/compose.yaml shop"
     deployer.run(line)
     assert read_title(cluster.address("manager-1"))
@@ -361,4 +367,22 @@ def test_deployer_runs_the_shop_and_its_backups(
     deployer.run("volume restore --force shop_data")
     for line in ("backup bank_data", "restore -f --as shop_copy --from offsite/bank_db shop_data"):
         assert "User ci may not" in deployer.run(f"volume {line}", 1)
-    assert "bank_data" in cluster.do("volume", "ls")
+    cluster.do("volume", "create", "bank_spare")
+    assert "shop_files" in deployer.run("volume prune -af")
+    assert "bank_spare" in cluster.do("volume", "ls")
+
+
+@needs("dockerd")
+def test_engine_of_a_node_is_not_shared(clusters: Clusters, tmp_path_factory) -> None:
+    cluster = clusters.up(1, 0, "docker")
+    deployer = add_user(cluster, tmp_path_factory, "ci --role deployer --stack shop")
+    write_busybox(deployer.home / "web.tar", "shop/web:1")
+    deployer.run("image load -i web.tar")
+    with cluster.connect() as admin:
+        image = f"base@{admin.images.list()[0].id}"
+    deployer.run(f"run --rm --name shop_x --network none {image} sleep 0")
+    engine = DockerCli(Path(cluster.docker_host.removeprefix("unix://")), deployer.home)
+    assert "base" not in engine.do("images", "--format", "{{.Repository}}")
+    (deployer.home / "Dockerfile").write_text("FROM shop/web:1")
+    assert "can't build on a manager with the runtime docker" in deployer.run("build .", 1)
+    check_inherits_no_options(cluster, deployer)

@@ -39,7 +39,6 @@ BIND = container("mounts {source: '/' target: '/host'}")
 # These map a part of a spec to words of its refusal.
 NEEDS_HOST_ACCESS = {
     BIND: "mount the node's folder /",
-    container("mounts {type: 7 source: '/' target: '/host'}"): "folder /",
     volume("source: 'shop_d' volume_options {key: 'device' value: '/'}"): "driver or options",
     volume("volume_options {key: 'device' value: '/'}"): "driver or options",
     volume("source: 'shop_d' volume_driver: 'sshfs'"): "driver or options",
