@@ -462,7 +462,7 @@ async def _drain_on_error(context: Context, requests: AsyncIterator[Any]) -> Asy
     """
     try:
         yield
-    except OSError:
+    except (OSError, RuntimeFailed, RuntimeRefused):
         await context.send_initial_metadata(())
         async for _ in requests:
             pass
