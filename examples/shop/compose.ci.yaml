@@ -1,5 +1,13 @@
-# A CI job adds this file, so that the database's password stays in the cluster and out of git.
+# A CI job adds this file to compose.yaml. See docs/how-to/deploy-from-ci.md.
+services:
+  web:
+    deploy:
+      labels:
+        # Nobody is there to look at a canary, so all web servers are updated.
+        swarm.canary: !reset
+
 secrets:
+  # The database's password stays in the cluster, and out of git.
   db_password: !override
     external: true
     name: shop_db_password

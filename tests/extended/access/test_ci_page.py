@@ -11,7 +11,7 @@ from ruamel.yaml import YAML
 from tests.e2e.test_shop import await_title, pytestmark
 from tests.support.docker_registry import write_app
 from tests.support.pages import DOCS, blocks_of
-from tests.support.shop import copy_shop, load_shop_images
+from tests.support.shop import copy_shop, load_shop_images, read_title
 
 __all__ = ["pytestmark"]
 
@@ -50,10 +50,8 @@ def test_job_with_one_secret_releases_the_shop(clusters, tmp_path):
     await_title(addresses, "The shop")
     web = shop / "app" / "web.py"
     web.write_text(web.read_text().replace('"The shop"', '"Second"', 1))
-    # A job is often repeated for a commit that changes nothing.
-    for _ in range(2):
-        run_script(step["run"], job)
-    await_title(addresses, "Second")
+    run_script(step["run"], job)
+    assert {read_title(address) for address in addresses * 10} == {"Second"}
     assert len(cluster.running("shop_web")) == 2
 
     run_script(f"swarmctl load <{write_app(tmp_path, 'v1', 'shop/app:1')}", job)

@@ -93,8 +93,9 @@ def test_drain_and_activate_move_tasks_after_a_plan(page, cluster):
     press(page, "Do it")
     expect(summary_of(page)).to_have_text("This node is ready, and has 0 tasks.")
     page.get_by_role("main").get_by_role("link", name="Events").click()
-    expect(page.get_by_role("table")).to_contain_text("availability.new=drain")
-    expect(page.get_by_role("table")).not_to_contain_text("manager-1")
+    events = page.get_by_role("group", name="Events")
+    expect(events).to_contain_text("availability.new=drain")
+    expect(events).not_to_contain_text("manager-1")
 
 
 def test_ended_containers_and_jobs_need_no_attention(page, cluster):
