@@ -20,6 +20,8 @@ from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
 from swarm.model.docker.json_values import Json
+from swarm.model.limits import FORMER_ROOTS_MAX
+from swarm.model.roots import root_by_id
 from swarm.model.times import fixed_nano
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.users import describe_rights, format_ports, role_name
@@ -43,6 +45,7 @@ _TOKEN_COLUMNS = (
     Column("Created", "CREATED"),
     Column("CreatedBy", "CREATED BY"),
     Column("Expires", "EXPIRES"),
+    Column("Root", "ROOT"),
 )
 _ROLE_HELP = "Set the role: viewer, deployer or admin"
 _HOST_ACCESS_HELP = "Allow bind mounts, devices and privileges, which make the user root"
@@ -185,7 +188,8 @@ def create_token(session: Session, reference: str, description: str, expiry: int
 def list_tokens(session: Session, reference: str | None, format: str | None, quiet: bool) -> None:
     users = session.client.users
     found = sorted(users.list() if reference is None else [users.get(reference)], key=_name_of)
-    rows = [_token_row(owner, one) for owner in found for one in owner.tokens]
+    root_ids = list(root_by_id(session.client.cluster.get().cluster))
+    rows = [_token_row(owner, one, root_ids) for owner in found for one in owner.tokens]
     print_list(rows, _TOKEN_COLUMNS, format=format, quiet=quiet)
 
 
@@ -273,7 +277,15 @@ def _to_row(row: api.User) -> dict[str, object]:
     }
 
 
-def _token_row(owner: api.User, row: api.Token) -> dict[str, object]:
+def _describe_root(row: api.Token, root_ids: list[str]) -> str:
+    """Say how old the token's root is. `root_ids` are the accepted roots, newest first."""
+    if row.root_id not in root_ids:
+        return "locked out"
+    age = root_ids.index(row.root_id)
+    return f"old ({age} of {FORMER_ROOTS_MAX} rotations)" if age else "current"
+
+
+def _token_row(owner: api.User, row: api.Token, root_ids: list[str]) -> dict[str, object]:
     return {
         "ID": row.id,
         "User": _name_of(owner),
@@ -281,6 +293,7 @@ def _token_row(owner: api.User, row: api.Token) -> dict[str, object]:
         "Created": time_ago(row.issued_at_ns),
         "CreatedBy": row.who,
         "Expires": _describe_expiry(row),
+        "Root": _describe_root(row, root_ids),
     }
 
 

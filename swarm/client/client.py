@@ -10,12 +10,13 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import Any, Generic, Self, TypeVar
 
 from swarm import api
 from swarm.client.connection import Connection, retry_on_conflict
-from swarm.client.contexts import find_managers
+from swarm.client.contexts import choose_name, find_managers, save_root
 from swarm.client.endpoints import Endpoint
 from swarm.client.errors import SwarmError
 from swarm.model.acting import claimed_name
@@ -87,7 +88,11 @@ class Client(Connection):
         endpoints, credentials = find_managers(environment, hosts, context)
         is_remote = not any(endpoint.is_unix for endpoint in endpoints)
         acts_for = claimed_name(environment, has_token=is_remote)
-        return cls(endpoints, credentials, short_lived=short_lived, acts_for=acts_for)
+        client = cls(endpoints, credentials, short_lived=short_lived, acts_for=acts_for)
+        client._on_new_root = partial(
+            save_root, environment, choose_name(environment, hosts, context)
+        )
+        return client
 
 
 class _Calls:
@@ -183,6 +188,10 @@ class Nodes(Collection[api.NodeView]):
 
     def remove(self, reference: str, *, force: bool = False, abandon_volumes: bool = False) -> None:
         self._call("RemoveNode", reference=reference, force=force, abandon_volumes=abandon_volumes)
+
+    def remove_stolen(self, request: api.RemoveStolenNodeRequest) -> api.RemoveStolenNodeResponse:
+        """Take one step of the removal. `operations.roots.remove_stolen_node` takes all."""
+        return self._connection.call(lambda s: s.control.RemoveStolenNode, request)
 
     def measure_disks(self) -> Iterator[api.NodeDiskUsage]:
         """Yield what uses the disk of each node. A node that wasn't measured has an `error`."""
@@ -532,6 +541,10 @@ class Cluster(_Calls):
         """Return the key that unlocks restarted managers, or "" if autolock is off."""
         request = api.UnlockKeyRequest(rotate=rotate)
         return self._connection.call(lambda s: s.control.UnlockKey, request).unlock_key
+
+    def rotate_root(self, *, force: bool = False) -> None:
+        """Replace the root and the join tokens, without waiting for the nodes to renew."""
+        self._connection.call(lambda s: s.control.RotateRoot, api.RotateRootRequest(force=force))
 
     def plan(self, changes: Iterable[api.PlannedChange]) -> api.PlanResponse:
         """Return what the changes would do, without applying them."""

@@ -115,6 +115,7 @@ class Connection:
         self._acts_for = acts_for
         self._acts_as: Visitor | None = None
         self._accepts_local = False
+        self._on_new_root: Callable[[api.Credentials], None] | None = None
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
         self._answered = False
@@ -157,6 +158,7 @@ class Connection:
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
         other._acts_as = acts_as or self._acts_as  # noqa: SLF001
         other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
+        other._on_new_root = self._on_new_root  # noqa: SLF001
         return other
 
     def call(
@@ -311,6 +313,7 @@ class Connection:
             self._acts_for,
             acts_as=self._acts_as,
             accepts_local=self._accepts_local and endpoint.is_unix,
+            on_new_root=self._on_new_root,
         )
 
     def _next_endpoint(self) -> None:
@@ -336,8 +339,8 @@ class Connection:
             return InvalidTokenError(problem)
         if "handshake" in details or "certificate" in details:
             return InvalidTokenError(
-                f"Cannot connect to swarmd at {names}. Your token belongs to another cluster. Ask "
-                "an admin for a new one."
+                f"Cannot connect to swarmd at {names}. Your token belongs to another cluster, or "
+                "its root is no longer accepted. Ask an admin for a new one."
             )
         if unusable is not None:
             hint = unusable.message

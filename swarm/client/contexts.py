@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -37,7 +38,7 @@ def find_managers(
     environment: Mapping[str, str], hosts: Sequence[str] = (), context_name: str = ""
 ) -> tuple[list[Endpoint], api.Credentials | None]:
     """Return the endpoints and the token to use. `hosts` override all other addresses."""
-    name = context_name or (DEFAULT if hosts else current_name(environment))
+    name = choose_name(environment, hosts, context_name)
     if name == DEFAULT:
         token = _token_variable(environment)
         credentials = read_token(token, "SWARM_TOKEN") if token else None
@@ -51,6 +52,26 @@ def find_managers(
         remote = [endpoint for endpoint in endpoints if not endpoint.is_unix]
         endpoints = remote or parse_endpoints(credentials.manager_addresses)
     return parse_endpoints(hosts) or endpoints or [default_endpoint(environment)], credentials
+
+
+def choose_name(environment: Mapping[str, str], hosts: Sequence[str], context_name: str) -> str:
+    """Return the name of the context to use, given the flags `-H` and `--context`."""
+    return context_name or (DEFAULT if hosts else current_name(environment))
+
+
+def save_root(environment: Mapping[str, str], name: str, credentials: api.Credentials) -> None:
+    """Store a token with its new root, so that the old key can't be used to pose as a manager.
+
+    If the context can't be written, the next command tries again.
+    """
+    from swarm.host.regular_file import open_atomic
+    from swarm.security.user_tokens import format_token
+
+    with suppress(OSError, SwarmError):
+        # The context may have been created again with another token since this process read it.
+        if read_token(load(environment, name).token, name).key_pem == credentials.key_pem:
+            with open_atomic(contexts_dir(environment) / name / TOKEN_FILE, 0o600) as file:
+                file.write(format_token(credentials).encode())
 
 
 def _token_variable(environment: Mapping[str, str]) -> str:

@@ -127,6 +127,10 @@ LISTED_DATA_BYTES_MAX = 16 << 20
 LISTED_SPECS_BYTES_MAX = 256 << 20
 # The number of retained snapshots is capped because each is as large as the whole store.
 SNAPSHOTS_KEPT_MAX = 100
+# Each former root adds a certificate to every handshake. OpenSSL and gRPC accept this many.
+FORMER_ROOTS_MAX = 4
+# `node rm --stolen` can be repeated for this many nodes. Their records are in the cluster's row.
+STOLEN_NODES_MAX = 8
 
 # The name of a service or network must fit into one label of a DNS name.
 NAME_LENGTH_MAX = 63
@@ -378,6 +382,7 @@ FROM_NODE = FieldLimits(
     list_items={
         "NodeDescription.routes": ROUTES_MAX,
         "NodeDescription.conditions": CONDITIONS_MAX,
+        "NodeDescription.root_ids": 1 + FORMER_ROOTS_MAX,
         "TaskStatus.data": 2 * IMAGE_VOLUMES_MAX,
     },
     message_bytes={

@@ -20,3 +20,7 @@ NOT_IN_A_SWARM = (
 
 def volume_in_use_message(name: str, users: Iterable[str]) -> str:
     return f"remove {name}: {VOLUME_IN_USE} - [{', '.join(users)}]"
+
+
+# A manager says this to a node that calls it as a manager. The node's clients then try another one.
+NO_LONGER_A_MANAGER = "This node is no longer a manager. Use another manager."

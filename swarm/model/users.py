@@ -21,6 +21,8 @@ _ACTION_BY_METHOD = {
     "Plan": "plan",
     "ReadFiles": "cp",
     "ReadRoot": "export",
+    "RemoveStolenNode": "node rm --stolen",
+    "RotateRoot": "ca --rotate",
     "ServiceHistory": "service history",
     "ServiceLogs": "service logs",
     "StackHistory": "stack history",

@@ -11,11 +11,12 @@ import shutil
 import sys
 import time
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 from swarm import api
 from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.routes import read_routes
+from swarm.manager.api.join import renew_certificate
 from swarm.manager.core import recovery
 from swarm.manager.core.recovery import NewCluster, NothingToRecover
 from swarm.manager.core.store import RandomIds, Store
@@ -27,6 +28,7 @@ from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
 from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig
+from swarm.node.joining import bundle_of
 from swarm.node.state import StateFolder, StoredState
 from swarm.security import certificates
 from swarm.security.key_lock import generate_unlock_key
@@ -82,7 +84,7 @@ def create_cluster(
     assert result.code == api.RESULT_OK, result.message
     conf_state = api.ConfState(voters=[raft_id])
     _create_log(folder, NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state)))
-    bundle = _first_bundle(folder, root, keys, cluster_id, request.certificate_expiry_ns, now)
+    bundle = _first_bundle(folder, store, keys)
     state = _first_state(config, addresses, request, bundle, raft_id)
     return replace(state, data_path_addr=request.data_path_address), bundle
 
@@ -100,11 +102,9 @@ def restore_cluster(
     `position` is the log position at which the backup was taken. Raise NothingToRecover if the
     backup contains no cluster, and SecurityError if its keys are invalid.
     """
-    now = datetime.now(UTC)
     old = store.cluster()
     if old is None:
         raise NothingToRecover("it contains no cluster")
-    root = certificates.KeyPair(old.root_certificate_pem, old.secrets.root_key_pem)
     _create_lock(folder, old.secrets.unlock_key)
     keys = certificates.create_request()
     node_id = certificates.key_id_of_request(keys.csr_pem)
@@ -113,8 +113,7 @@ def restore_cluster(
     _create_log(
         folder, _recover_store(store, position.index, position.term, member, addresses, config)
     )
-    expiry_ns = old.spec.certificate_expiry_ns
-    bundle = _first_bundle(folder, root, keys, old.id, expiry_ns, now)
+    bundle = _first_bundle(folder, store, keys)
     return _first_state(config, addresses, request, bundle, raft_id), bundle
 
 
@@ -200,27 +199,10 @@ def _create_lock(folder: StateFolder, unlock_key: str) -> None:
         folder.lock.change_key(unlock_key, lambda: None)
 
 
-def _first_bundle(
-    folder: StateFolder,
-    root: certificates.KeyPair,
-    keys: certificates.Request,
-    cluster_id: str,
-    lifetime_ns: int,
-    now: datetime,
-) -> NodeBundle:
-    certificate = certificates.issue_node_certificate(
-        root,
-        keys.csr_pem,
-        node_id=certificates.key_id_of_request(keys.csr_pem),
-        cluster_id=cluster_id,
-        role=certificates.Role.MANAGER,
-        now=now,
-        lifetime=timedelta(microseconds=lifetime_ns / 1e3)
-        if lifetime_ns
-        else certificates.NODE_LIFETIME,
-    )
-    bundle = NodeBundle(keys.key_pem, certificate, root.certificate_pem)
-    NodeKeys(folder.folder, lock=folder.lock).save(bundle, now=now)
+def _first_bundle(folder: StateFolder, store: Store, keys: certificates.Request) -> NodeBundle:
+    node_id = certificates.key_id_of_request(keys.csr_pem)
+    bundle = bundle_of(keys, renew_certificate(store, node_id, keys.csr_pem))
+    NodeKeys(folder.folder, lock=folder.lock).save(bundle, now=datetime.now(UTC))
     return bundle
 
 

@@ -26,17 +26,17 @@ from swarm.node.addresses import JOIN_PORT, Addresses, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security import certificates
+from swarm.security.certificates import Role
 from swarm.security.clocks import clock_lead, clock_problem, lead_over_issuer, lead_text
 from swarm.security.errors import SecurityError, Unreachable
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import (
     join_channel,
     manager_channel,
-    pin_root,
     presented_certificate,
     unverified_channel,
 )
-from swarm.security.tokens import parse_token
+from swarm.security.tokens import check_root, parse_token
 
 log = logging.getLogger(__name__)
 
@@ -167,14 +167,33 @@ async def _join_at(
             api.RootCertificateRequest(), timeout=_CALL_TIMEOUT_S
         )
     root = answer.certificate_pem
-    pin_root(root, token, presented, now=datetime.now(UTC))
+    check_root(root, token)
+    try:
+        certificates.verify_chain(presented, root, now=datetime.now(UTC), name=Role.MANAGER.value)
+    except SecurityError as error:
+        # The root may be so new that this manager hasn't renewed its own certificate yet.
+        raise _CutOffError(str(error)) from None
     async with join_channel(target, root, CHANNEL_OPTIONS) as channel:
         response = await JoinStub(channel).JoinCluster(request, timeout=_CALL_TIMEOUT_S)
-    return NodeBundle(keys.key_pem, response.certificate_pem, root), response
+    return bundle_of(keys, response), response
 
 
-async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> NodeBundle:
-    """Get a certificate for the node's current role from any manager, or raise JoinError."""
+def bundle_of(
+    keys: certificates.Request, answer: api.JoinClusterResponse | api.RenewCertificateResponse
+) -> NodeBundle:
+    return NodeBundle(
+        keys.key_pem, answer.certificate_pem, answer.root_certificate_pem, answer.former_roots_pem
+    )
+
+
+async def renew_certificate(
+    bundle: NodeBundle, managers: Sequence[str], root_ids: Sequence[str] = ()
+) -> NodeBundle:
+    """Get a certificate for the node's current role from any manager, or raise JoinError.
+
+    With `root_ids`, the answer must have exactly these roots. A stolen manager may still answer at
+    its address, and must not keep the node from the roots that the real managers have announced.
+    """
     keys = certificates.create_request(bundle.key_pem)
     problem = _NO_MANAGER
     for address in managers:
@@ -186,7 +205,10 @@ async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> Node
         except grpc.aio.AioRpcError as error:
             problem = await _best_explanation(problem, address, error)
             continue
-        renewed = NodeBundle(keys.key_pem, answer.certificate_pem, answer.root_certificate_pem)
+        renewed = bundle_of(keys, answer)
+        if root_ids and renewed.root_ids != list(root_ids):
+            problem = f"{address} has other roots than the managers have announced"
+            continue
         now = datetime.now(UTC)
         try:
             certificates.verify_chain(renewed.certificate_pem, renewed.root_pem, now=now)

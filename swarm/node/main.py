@@ -179,7 +179,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     # it also lets us report invalid flags quickly.
     os.environ.update(GRPC_SETTINGS | os.environ)
     gc.disable()  # Imports leave no garbage, so collections would only slow the start down.
-    from swarm.manager.api.authorization import check_certificates, refuse_nobody
+    from swarm.manager.api.authorization import check_certificates
     from swarm.manager.api.interceptor import Interceptor
     from swarm.node.daemon_api import ControlOnSocket, DaemonApi
     from swarm.node.docker_socket import DockerSockets
@@ -218,7 +218,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         daemon_api = DaemonApi(node)
         node.set_daemon_api(daemon_api)
         await node.start()
-        interceptor = Interceptor(check_certificates(lambda: "", refuse_nobody))
+        interceptor = Interceptor(check_certificates(lambda: ""))
         server = await serve_socket(
             front.behind, local_server_credentials(), interceptor, daemon_api, ControlOnSocket(node)
         )

@@ -16,15 +16,17 @@ from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background
 from swarm.manager.agents import Agents, NodeVolumes, Usages
-from swarm.manager.api.authorization import RAFT_METHODS, check_certificates
+from swarm.manager.api.authorization import check_certificates
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.guard import GuardedControl
-from swarm.manager.api.interceptor import Interceptor
+from swarm.manager.api.interceptor import Context, Interceptor
 from swarm.manager.api.join import CertificatesApi, JoinApi, renew_certificate
 from swarm.manager.api.managers import ManagersApi
+from swarm.manager.api.node_admission import NodeAdmission
 from swarm.manager.api.raft import RaftApi
+from swarm.manager.api.roots import offer_new_root
 from swarm.manager.attach import AttachBroker
 from swarm.manager.attention.monitor import ProblemMonitor
 from swarm.manager.attention.notifier import Notifier
@@ -42,12 +44,12 @@ from swarm.model.networks import join_address_of
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
 from swarm.node.join_port import serve_join_port
+from swarm.node.joining import bundle_of
 from swarm.node.listeners import CHANNEL_OPTIONS, check_ports_free, serve_node_port
 from swarm.node.registry_port import serve_registry
 from swarm.node.state import StateFolder
 from swarm.security.certificates import create_request
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Peer
 from swarm.security.tls import (
     join_channel,
     join_server_credentials,
@@ -61,7 +63,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-_RECHECK_TIMEOUT_S = 2.0
 _PROBE_TIMEOUT_S = 2.0
 _CATCH_UP_S = 60.0
 
@@ -101,6 +102,7 @@ class ManagerServer:
         self.manager = Manager(
             core, opened.disk, addresses.node_address, self._open_channel, stopped, _exit_fatally
         )
+        self._admission = NodeAdmission(self.manager, bundle)
         self.forwarding = Forwarding(self.manager, self._open_channel)
         self._logs = LogBroker(self.manager, self._open_channel)
         self._attached = AttachBroker(self.manager, self._open_channel)
@@ -148,6 +150,7 @@ class ManagerServer:
         If its ports are taken, close the manager and raise ListenError. `known_members` are the
         peers to contact until the member list is available from the Raft log.
         """
+        self._admission.first_members = known_members
         try:
             await asyncio.to_thread(check_ports_free, self._addresses)
             await self._start_listeners()
@@ -172,8 +175,8 @@ class ManagerServer:
         await self.manager.disk.close()
 
     async def _start_listeners(self) -> None:
-        check_peer = check_certificates(self._cluster_id, self._reject_removed)
-        interceptor = Interceptor(self.control.with_token_check(check_peer))
+        check_peer = check_certificates(self._cluster_id, self._admission.check_call)
+        interceptor = Interceptor(self.control.with_token_check(check_peer), self._begin_call)
         join_api = JoinApi(self.manager, self.forwarding, self._open_join_channel)
         server = await serve_node_port(
             self._addresses,
@@ -256,7 +259,7 @@ class ManagerServer:
         before = self._bundle()
         keys = create_request(before.key_pem)
         answer = renew_certificate(self.manager.store, before.identity.node_id, keys.csr_pem)
-        return NodeBundle(keys.key_pem, answer.certificate_pem, answer.root_certificate_pem)
+        return bundle_of(keys, answer)
 
     def unlock_key(self) -> str | None:
         """Return the cluster's unlock key, or "" if autolock is off.
@@ -285,46 +288,9 @@ class ManagerServer:
     def _cluster_id(self) -> str:
         return self._bundle().identity.cluster_id
 
-    async def _reject_removed(self, peer: Peer, method: str) -> str:
-        """Return an error message if the calling node was removed, and "" otherwise.
-
-        A removed node's certificate stays valid, so we look the node up in the store. Before
-        rejecting an unknown node, a follower catches up with the leader in case the node has just
-        joined.
-        """
-        if not self._is_unknown(peer):
-            return ""
-        try:
-            await self.manager.read(_RECHECK_TIMEOUT_S)
-        except Unavailable:
-            if method in RAFT_METHODS and not self._was_manager(peer):
-                # The caller may be a leader that joined while this manager was down. The only way
-                # to find out is to accept the caller's Raft messages.
-                return ""
-            raise
-        if not self._is_unknown(peer):
-            return ""
-        return (
-            "This node was removed from the swarm. Run `swarmctl leave --force` on it, then "
-            "join it again with a token."
-        )
-
-    def _was_manager(self, peer: Peer) -> bool:
-        """Return True if the caller is a former member of the Raft group.
-
-        The caller is identified by its certificate, because a Raft id can be forged. Deleting a
-        node from the store doesn't end its Raft membership, and its vote may still be needed.
-        """
-        known = [m for m in self.manager.store.members() if m.node_id == peer.node_id]
-        return bool(known) and all(member.removed for member in known)
-
-    def _is_unknown(self, peer: Peer) -> bool:
-        store = self.manager.store
-        return (
-            bool(peer.node_id)
-            and store.cluster() is not None
-            and (store.node(peer.node_id) is None)
-        )
+    def _begin_call(self, context: Context, method: str) -> Callable[[], bool]:
+        offer_new_root(self.manager.store, context)
+        return self._admission.watch_call(context, method)
 
 
 def _exit_fatally(reason: str) -> None:

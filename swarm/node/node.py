@@ -7,7 +7,7 @@ point.
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -66,6 +66,7 @@ class Node:
         self._agent_connected_or_failed = asyncio.Event()
         self._requests: set[asyncio.Task[None]] = set()
         self._is_stopping = False
+        self._announced_root_ids: list[str] = []
 
     @property
     def manager_server(self) -> ManagerServer | None:
@@ -471,6 +472,9 @@ class Node:
                 self._agent_connected_or_failed.set()
             case "role":
                 self._background.spawn(self._change_role(str(event.get("role", ""))))
+            case "roots":
+                self._announced_root_ids = list(event.get("ids", ()))
+                self._background.spawn(self._change_roots())
             case "no_session":
                 problems["agent"] = str(event.get("reason", ""))
             case "session":
@@ -499,6 +503,16 @@ class Node:
                 # This node was demoted and promoted again, so it can rejoin with a new raft id.
                 await self._step_down()
                 self._lifecycle.start_manager()
+
+    async def _change_roots(self) -> None:
+        """Get the roots that the managers have announced. If that fails, the agent asks again."""
+        identity = self.identity
+        async with self._changing:
+            if identity.exists and identity.bundle.root_ids != self._announced_root_ids:
+                try:
+                    await self._renew_certificate(self._announced_root_ids)
+                except errors.EXPECTED_ERRORS as error:
+                    log.warning("%s", error)
 
     def _sync_autolock(self) -> None:
         """Encrypt or decrypt the keys on disk to match the cluster's autolock setting.
@@ -574,10 +588,10 @@ class Node:
             is_good = self.identity.check_certificate(now)
             wait_s = (due - now).total_seconds() if is_good else 0.0
 
-    async def _renew_certificate(self) -> None:
+    async def _renew_certificate(self, root_ids: Sequence[str] = ()) -> None:
         """Get a new certificate, and start or stop the manager to match its role."""
         was_manager = self.identity.is_manager
-        self.identity.save_bundle(await self._next_certificate())
+        self.identity.save_bundle(await self._next_certificate(root_ids))
         if self._agent is not None:
             self._agent.set_bundle(self.identity.bundle.to_texts())
         if self.manager_server is not None:
@@ -589,7 +603,7 @@ class Node:
             log.info("demoted to worker")
             await self._step_down()
 
-    async def _next_certificate(self) -> NodeBundle:
+    async def _next_certificate(self, root_ids: Sequence[str]) -> NodeBundle:
         """Request a new certificate from any manager.
 
         A manager whose certificate has expired signs a new one itself. Otherwise a cluster could
@@ -607,7 +621,7 @@ class Node:
         managers = self._lifecycle.other_addresses()
         if server is not None:
             managers.append(self.identity.known_addresses.node_address)
-        return await renew_certificate(bundle, managers)
+        return await renew_certificate(bundle, managers, root_ids)
 
     async def _maintenance_loop(self) -> None:
         while True:

@@ -86,20 +86,43 @@ class Identity:
 def create_root(cluster_id: str, *, now: datetime) -> KeyPair:
     """Create a root certificate and key that are valid for 20 years."""
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = _make_subject(common_name="swarm-ca", unit="", cluster_id=cluster_id)
-    usage = _key_usage(signs_certificates=True)
+    # TLS libraries find an issuer by its name, so each root needs its own.
+    unit = key_id_of(key.public_key())
+    subject = _make_subject(common_name="swarm-ca", unit=unit, cluster_id=cluster_id)
+    builder = _build_authority(subject, key.public_key(), now).issuer_name(subject)
+    return KeyPair(_certificate_to_pem(builder.sign(key, hashes.SHA256())), _key_to_pem(key))
+
+
+def cross_sign(old_root: KeyPair, new_root_pem: bytes, *, now: datetime) -> bytes:
+    """Return the new root signed by the old one. Anybody who trusts the old root accepts it."""
+    old, new = (load_certificates(pem)[0] for pem in (old_root.certificate_pem, new_root_pem))
     certificate = (
-        x509.CertificateBuilder(issuer_name=subject, subject_name=subject)
-        .public_key(key.public_key())
+        _build_authority(new.subject, new.public_key(), now)
+        .issuer_name(old.subject)
+        .add_extension(_identify_authority(old), critical=False)
+        .sign(load_key(old_root.key_pem), hashes.SHA256())
+    )
+    return _certificate_to_pem(certificate)
+
+
+def _build_authority(
+    subject: x509.Name, key: CertificatePublicKeyTypes, now: datetime
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder(subject_name=subject)
+        .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - BACKDATE)
         .not_valid_after(now + ROOT_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(usage, critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, hashes.SHA256())
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
-    return KeyPair(_certificate_to_pem(certificate), _key_to_pem(key))
+
+
+def _identify_authority(authority: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+    identifier = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier)
 
 
 def create_request(key_pem: bytes | None = None) -> Request:
@@ -207,7 +230,6 @@ def _issue_certificate(
     check_validity(root.certificate_pem, now=now)
     authority = load_certificates(root.certificate_pem)[0]
     public_key = _request_key(csr_pem)
-    identifier = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     certificate = (
         x509.CertificateBuilder(issuer_name=authority.subject, subject_name=subject)
         .public_key(public_key)
@@ -219,10 +241,7 @@ def _issue_certificate(
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier),
-            critical=False,
-        )
+        .add_extension(_identify_authority(authority), critical=False)
         .sign(load_key(root.key_pem), hashes.SHA256())
     )
     return _certificate_to_pem(certificate)

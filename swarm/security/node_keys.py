@@ -3,13 +3,13 @@
 A crash must never leave a new key with an old certificate. Each set is therefore written to its own
 folder and activated by renaming a symlink, as in Kubernetes' AtomicWriter:
 
-    DIR/certificates/000002/{node.key, node.crt, root.crt}
+    DIR/certificates/000002/{node.key, node.crt, root.crt, former-roots.crt}
     DIR/certificates/current -> 000002
     DIR/certificates/node.key -> current/node.key, and so on, for people and other programs
 """
 
 import shutil
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from datetime import datetime
 from functools import cached_property
 from pathlib import Path
@@ -23,12 +23,14 @@ from swarm.host.disk import (
     write_durably,
     write_synced,
 )
+from swarm.model.roots import root_id_of, split_pem
 from swarm.security import certificates
 from swarm.security.certificates import Identity, Request
 from swarm.security.errors import SecurityError
 from swarm.security.key_lock import KeyLock
 
-_FILES = {"node.key": 0o600, "node.crt": 0o644, "root.crt": 0o644}
+_FILES = {"node.key": 0o600, "node.crt": 0o644, "root.crt": 0o644, "former-roots.crt": 0o644}
+_TEXTS = ("key", "certificate", "root", "former_roots")
 _CURRENT = "current"
 _PENDING = "pending.key"
 _KEY_OF_NODE = b"node.key"
@@ -36,24 +38,28 @@ _KEY_OF_NODE = b"node.key"
 
 @dataclass(frozen=True)
 class NodeBundle:
-    """A node's private key, certificate and root certificate, in PEM format."""
+    """A node's private key and certificates, in PEM format.
+
+    `certificate_pem` ends with the cross certificates. `root_pem` has the roots by which the node
+    verifies a server, newest first. A caller's certificate may also be from `former_roots_pem`.
+    """
 
     key_pem: bytes = field(repr=False)
     certificate_pem: bytes
     root_pem: bytes
+    former_roots_pem: bytes = b""
 
     def to_texts(self) -> dict[str, str]:
         """Return the key and certificates as strings, for sending to the agent as JSON."""
-        return {
-            "key": self.key_pem.decode(),
-            "certificate": self.certificate_pem.decode(),
-            "root": self.root_pem.decode(),
-        }
+        return {name: pem.decode() for name, pem in zip(_TEXTS, astuple(self), strict=True)}
 
     @classmethod
     def from_texts(cls, texts: dict[str, str]) -> "NodeBundle":
-        key, certificate, root = (texts[name] for name in ("key", "certificate", "root"))
-        return cls(key.encode(), certificate.encode(), root.encode())
+        return cls(*(texts[name].encode() for name in _TEXTS))
+
+    @property
+    def root_ids(self) -> list[str]:
+        return list(map(root_id_of, split_pem(self.root_pem)))
 
     @cached_property
     def identity(self) -> Identity:
@@ -82,10 +88,10 @@ class NodeKeys:
         try:
             # Resolve the link only once, so that a concurrent renewal can't mix old and new files.
             current = (self._folder / _CURRENT).resolve(strict=True)
-            key, certificate, root = ((current / name).read_bytes() for name in _FILES)
+            key, *others = ((current / name).read_bytes() for name in _FILES)
         except OSError as error:
             raise SecurityError(f"Can't read {error.filename}: {error.strerror}") from error
-        return NodeBundle(self._lock.reveal(key, _KEY_OF_NODE), certificate, root)
+        return NodeBundle(self._lock.reveal(key, _KEY_OF_NODE), *others)
 
     def pending_request(self) -> Request:
         """Return a certificate signing request, reusing its key until a certificate is saved.
@@ -128,7 +134,7 @@ class NodeKeys:
         generation = self._folder / f"{self._newest_generation() + 1:06d}"
         generation.mkdir(mode=0o700)
         key = self._lock.protect(bundle.key_pem, _KEY_OF_NODE)
-        contents = (key, bundle.certificate_pem, bundle.root_pem)
+        contents = (key, bundle.certificate_pem, bundle.root_pem, bundle.former_roots_pem)
         try:
             for (name, mode), content in zip(_FILES.items(), contents, strict=True):
                 write_synced(generation / name, content, mode, self._disk)

@@ -1,7 +1,7 @@
 """Identifies the caller of a gRPC method and checks its role.
 
-The role is part of the certificate, so each listener can authorize calls locally. Each service
-provides a table of the roles that may call its methods.
+Each service provides a table of the roles that may call its methods. A stolen root key can sign any
+name and role, so the listener must also know the caller's key (decision 65).
 """
 
 import pwd
@@ -95,6 +95,8 @@ def authorize(
     `method` has the form "/package.Service/Method". A certificate for a cluster other than
     `cluster_id` is rejected, even if both clusters share a certificate authority.
     """
+    if peer.node_id and peer.node_id != peer.key_id:
+        raise AccessDenied(f"The certificate of {peer.who} doesn't have that node's key.")
     if peer.role not in allowed.get(method, ()):
         raise AccessDenied(
             f"{_ROLE_NAMES[peer.role]} is not allowed to call {method}{_denial_hint(peer.role)}"

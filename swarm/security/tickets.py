@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from google.protobuf.message import DecodeError
 
 from swarm import api
-from swarm.security.certificates import Role, identity_of, load_certificates, load_key, verify_chain
+from swarm.model.roots import split_pem
+from swarm.security.certificates import key_id_of, load_certificates, load_key
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 
@@ -38,23 +39,32 @@ def issue_ticket(bundle: NodeBundle, node_id: str, *, now: datetime, pulled_key:
     ).SerializeToString()
     signature = load_key(bundle.key_pem).sign(_PURPOSE + ticket, _ALGORITHM)
     signed = api.SignedTicket(
-        ticket=ticket, signature=signature, certificate_pem=bundle.certificate_pem
+        ticket=ticket, signature=signature, certificate_pem=split_pem(bundle.certificate_pem)[0]
     )
     return signed.SerializeToString()
 
 
 class TicketCheck:
-    """Verifies tickets, and caches those with a valid signature."""
+    """Verifies tickets, and caches those with a valid signature.
 
-    def __init__(self, cluster_id: str, root_pem: Callable[[], bytes]) -> None:
+    `is_manager` takes the id of the signer's key.
+    """
+
+    def __init__(self, cluster_id: str, is_manager: Callable[[str], bool]) -> None:
         self._cluster_id = cluster_id
-        self._root_pem = root_pem
-        self._good: dict[bytes, api.Ticket] = {}
+        self._is_manager = is_manager
+        # Maps a signed ticket to its contents and the id of the key that has signed it.
+        self._good: dict[bytes, tuple[api.Ticket, str]] = {}
 
     def check(self, signed: bytes, node_id: str, *, now: datetime | None = None) -> api.Ticket:
         """Return the ticket. Raise AccessDenied unless it is valid and belongs to the node."""
         now = now or datetime.now(UTC)
-        ticket = self._good.get(signed) or self._verify_ticket(signed, now)
+        ticket, signer_id = self._good.get(signed) or _verify_signature(signed)
+        if not self._is_manager(signer_id):
+            raise AccessDenied("the ticket doesn't come from a current manager")
+        if len(self._good) >= _REMEMBERED_MAX:
+            self._good.clear()
+        self._good[signed] = ticket, signer_id
         if ticket.node_id != node_id or ticket.cluster_id != self._cluster_id:
             raise AccessDenied(f"the ticket of node {node_id} belongs to another node")
         if ticket.expires_at_s < now.timestamp():
@@ -64,19 +74,14 @@ class TicketCheck:
             )
         return ticket
 
-    def _verify_ticket(self, signed: bytes, now: datetime) -> api.Ticket:
-        try:
-            wrapped = api.SignedTicket.FromString(signed)
-            verify_chain(wrapped.certificate_pem, self._root_pem(), now=now)
-            signer = identity_of(wrapped.certificate_pem)
-            key = load_certificates(wrapped.certificate_pem)[0].public_key()
-            if signer.role is not Role.MANAGER or not isinstance(key, ec.EllipticCurvePublicKey):
-                raise AccessDenied("the ticket doesn't come from a manager")
+
+def _verify_signature(signed: bytes) -> tuple[api.Ticket, str]:
+    try:
+        wrapped = api.SignedTicket.FromString(signed)
+        key = load_certificates(wrapped.certificate_pem)[0].public_key()
+        if isinstance(key, ec.EllipticCurvePublicKey):
             key.verify(wrapped.signature, _PURPOSE + wrapped.ticket, _ALGORITHM)
-            ticket = api.Ticket.FromString(wrapped.ticket)
-        except (InvalidSignature, DecodeError, SecurityError):
-            raise AccessDenied("a manager's ticket for this cluster is missing") from None
-        if len(self._good) >= _REMEMBERED_MAX:
-            self._good.clear()
-        self._good[signed] = ticket
-        return ticket
+            return api.Ticket.FromString(wrapped.ticket), key_id_of(key)
+    except (InvalidSignature, UnsupportedAlgorithm, ValueError, DecodeError, SecurityError):
+        pass
+    raise AccessDenied("a manager's ticket for this cluster is missing")

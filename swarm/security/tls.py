@@ -10,18 +10,15 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
-from datetime import datetime
 
 import grpc
 import grpc.aio
 
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.model.limits import HANDSHAKE_S
-from swarm.security import certificates, tokens
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError, Unreachable
 from swarm.security.node_keys import NodeBundle
-from swarm.security.tokens import JoinToken
 
 ChannelOptions = Sequence[tuple[str, str | int]]
 
@@ -106,8 +103,9 @@ class ServerCertificate:
 
 
 def _server_config(bundle: NodeBundle) -> grpc.ServerCertificateConfiguration:
+    # Former roots can pass the handshake, because each call is then authorized by the caller's key.
     return grpc.ssl_server_certificate_configuration(
-        [(bundle.key_pem, bundle.certificate_pem)], bundle.root_pem
+        [(bundle.key_pem, bundle.certificate_pem)], bundle.root_pem + bundle.former_roots_pem
     )
 
 
@@ -140,7 +138,7 @@ def unverified_channel(
 ) -> grpc.aio.Channel:
     """Open a channel that trusts whichever certificate the server presented.
 
-    Use this channel only to fetch the root certificate, then verify the root with `pin_root`.
+    Use this channel only to fetch the root certificate, and compare that with the join token.
     """
     return _tls_channel(target, certificate_pem, None, None, options)
 
@@ -193,13 +191,3 @@ def presented_certificate(host: str, port: int, *, timeout: float) -> bytes:
     if not der:
         raise SecurityError(f"{host}:{port} has no certificate. Check the address and port.")
     return ssl.DER_cert_to_PEM_cert(der).encode()
-
-
-def pin_root(root_pem: bytes, token: JoinToken, certificate_pem: bytes, *, now: datetime) -> None:
-    """Verify a root certificate that was fetched over an unverified connection.
-
-    The root must match the digest in the join token, and `certificate_pem` must be a manager's
-    certificate signed by that root. Otherwise, raise SecurityError.
-    """
-    tokens.check_root(root_pem, token)
-    certificates.verify_chain(certificate_pem, root_pem, now=now, name=Role.MANAGER.value)

@@ -14,6 +14,7 @@ from swarm.simulation.files import check_row
 from swarm.simulation.invariants.files import check_given, check_held
 from swarm.simulation.invariants.host_access import check_allowed
 from swarm.simulation.loop import Restartable
+from swarm.simulation.roots import can_verify
 from swarm.simulation.violation import Violation
 from swarm.simulation.volume_steps import StepRunner
 from swarm.worker.core import effects, events
@@ -165,7 +166,6 @@ class AgentHost(Restartable):
                 rows=[events.Row(*place, value) for place, value in self.rows.items()],
                 managers=self.machine.known_managers,
                 certificate_role=self.machine.role,
-                root_certificate_pem=b"root",
                 description=description,
                 address=self.name,
             )
@@ -368,6 +368,8 @@ class AgentHost(Restartable):
                 self._submit_after(busy_s, events.PortsDrained(task_id))
             case effects.RoleChanged(role):
                 self.machine.role_changed(role)
+            case effects.RootsChanged():
+                self.machine.roots_changed()
             case effects.ReservePorts():
                 self.call_later(0.01, self.machine.router.report_ports)
             case effects.ResumeBuild():
@@ -475,6 +477,9 @@ class AgentHost(Restartable):
         manager = machine.manager if machine is not None else None
         if manager is None or not manager.running:
             self._submit_after(0.003, events.SessionClosed(session, "connection refused"))
+            return
+        if not can_verify(self.machine.roots, manager.machine.roots[0]):
+            self._submit_after(0.003, events.SessionClosed(session, "the handshake failed"))
             return
         store = manager.store
         if store.cluster() is not None and store.node(self.name) is None:

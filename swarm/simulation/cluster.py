@@ -20,6 +20,7 @@ from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import Network
 from swarm.simulation.notices import Receiver
 from swarm.simulation.poison import Poison
+from swarm.simulation.roots import FIRST_ROOT
 from swarm.simulation.scenario import POISON, Scenario, Streams
 from swarm.simulation.specs import first_zone
 from swarm.simulation.standalone import ContainerUser
@@ -130,7 +131,7 @@ class Cluster:
                     rebalance_after_ns=self.scenario.rebalance_after_ns,
                 )
             ),
-            root_certificate_pem=b"root",
+            root_certificate_pem=FIRST_ROOT,
             secrets=api.ClusterSecrets(),
             node_id=managers[0].name,
             description=managers[0].description,

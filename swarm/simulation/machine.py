@@ -18,6 +18,8 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
 from swarm.manager.core.validate.node import join, new_node
 from swarm.model.host_access import KINDS
+from swarm.model.messages import copy_with
+from swarm.model.roots import root_id_of, trusted_roots
 from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.simulation import control
 from swarm.simulation.agent_host import AgentHost
@@ -51,6 +53,10 @@ class Machine:
         self.name = name
         # The role in the node's certificate, which can lag behind the role in the store.
         self.role: api.NodeRole.ValueType = role
+        # The roots that the node trusts. The first has issued its certificate.
+        self.roots = cluster.invariants.roots.trusted
+        # A stolen machine's agent never starts again.
+        self.is_stolen = False
         self.clock = clock
         self.known_managers: Sequence[str] = ()
         self.manager: ManagerHost | None = None
@@ -69,6 +75,7 @@ class Machine:
             resources=self.whole,
             routes=[MACHINE_ROUTE],
             volume_key=api.VolumeKey(digest=hashlib.sha256(name.encode()).digest()),
+            root_ids=map(root_id_of, self.roots),
         )
         if "users" in cluster.scenario.workloads and len(cluster.machines) == 1:
             self.description.engine.runtime = PROCESS_RUNTIME
@@ -112,7 +119,7 @@ class Machine:
 
     def start_agent(self) -> None:
         """Start the agent with a new engine version, so that the node's description changes."""
-        if self.powered and self.agent.core is None:
+        if self.powered and not self.is_stolen and self.agent.core is None:
             description = deepcopy(self.description)
             description.engine.engine_version = f"1.{self.agent.epoch}"
             description.engine.allowed[:] = self.allowed
@@ -141,9 +148,13 @@ class Machine:
     def power_off(self) -> None:
         """Cut the power, killing the agent, the manager and all containers."""
         self.powered = False
-        self.agent.crash()
         if self.manager is not None:
             self.manager.crash()
+        self.stop_tasks()
+
+    def stop_tasks(self) -> None:
+        """Kill the agent and all containers."""
+        self.agent.crash()
         self.containers.power_cut()
         self.router.cut_power()
 
@@ -181,6 +192,27 @@ class Machine:
         if role != self.role:
             self._reconcile_role()
 
+    def roots_changed(self) -> None:
+        spawn(self.cluster.loop, self._renew_roots())
+
+    def _renew_roots(self) -> control.Steps:
+        """Ask once for a certificate from the newest root. If that fails, the agent asks again."""
+
+        def issue(view: View) -> list[bytes]:
+            self.cluster.invariants.roots.check_renewal(self.name, view)
+            return trusted_roots(view.cluster() or api.Cluster())
+
+        before = self.roots
+        rng = self.cluster.streams.of(f"roots/{self.name}/{self.cluster.new_number()}")
+        outcome = yield from control.Caller(self.cluster, self.name, rng, timeout_s=5.0).read(issue)
+        # A real node renews under a lock, so a slow answer never replaces a newer one.
+        if isinstance(outcome, control.Done) and self.powered and self.roots is before:
+            self.roots = outcome.answer
+            self.description = copy_with(self.description)
+            self.description.root_ids[:] = map(root_id_of, self.roots)
+            self.agent.submit(agent_events.Described(self.description))
+            self.agent.submit(agent_events.CertificateRenewed(self.role))
+
     def join_group(self) -> None:
         self._reconcile_role()
 
@@ -210,7 +242,7 @@ class Machine:
             return  # The node was removed from the cluster.
         if outcome.answer != self.role:
             self.role = outcome.answer
-            self.agent.submit(agent_events.CertificateRenewed(self.role, b"root"))
+            self.agent.submit(agent_events.CertificateRenewed(self.role))
         if self.role == api.NODE_ROLE_MANAGER and self.manager is None:
             yield from self._join_raft()
         elif self.role == api.NODE_ROLE_WORKER and self.manager is not None:

@@ -20,6 +20,7 @@ from swarm.simulation.machine import Machine
 from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import NetworkFaults
 from swarm.simulation.new_cluster import force_new_cluster
+from swarm.simulation.roots import RootFaults
 from swarm.simulation.router_faults import RouterFaults
 from swarm.simulation.scenario import FLAPPING_HEALTH, HOST_ACCESS
 from swarm.simulation.specs import leave_zone, quarter_of
@@ -71,6 +72,7 @@ class Nemesis:
             **self._disks.faults,
             **AgentFaults(cluster).faults,
             **RouterFaults(cluster).faults,
+            **RootFaults(cluster, self._operator, self._disks).faults,
             "worker_rejoin": (5.0, self._rejoin_worker),
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),

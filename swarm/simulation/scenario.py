@@ -84,6 +84,8 @@ FAULTS = {
     "join_worker": 1,
     "worker_rejoin": 2,
     "promote_demote": 2,
+    "root_rotation": 2,
+    "stolen_manager": 1,
     "resign": 1,
     "force_new_cluster": 1,
     POISON: 2,

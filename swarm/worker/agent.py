@@ -61,7 +61,7 @@ NodeNotice = (
     effects.SessionUp
     | effects.SessionDown
     | effects.RoleChanged
-    | effects.RootChanged
+    | effects.RootsChanged
     | effects.RestartAnnounced
     | effects.AllStopped
     | effects.Warn
@@ -204,6 +204,9 @@ class Agent:
                 self._build_networks.resume_build(effect)
             case effects.ReadLogs(subscription_id=subscription_id):
                 self._spawn("logs", subscription_id, self._read_logs(effect))
+            case effects.TrustManagers(node_ids):
+                if self._images is not None:
+                    self._images.server.trust_managers(node_ids)
             case effects.StopLogs(subscription_id):
                 self._cancel_work("logs", subscription_id)
             case effects.Attach(request=request):
@@ -214,7 +217,7 @@ class Agent:
                 effects.SessionUp()
                 | effects.SessionDown()
                 | effects.RoleChanged()
-                | effects.RootChanged()
+                | effects.RootsChanged()
                 | effects.RestartAnnounced()
                 | effects.AllStopped()
                 | effects.Warn()

@@ -147,8 +147,8 @@ class EventWriter:
             case effects.RoleChanged(role):
                 name = "manager" if role == api.NODE_ROLE_MANAGER else "worker"
                 self.write_event(event="role", role=name)
-            case effects.RootChanged(pem):
-                self.write_event(event="root", pem=pem.decode())
+            case effects.RootsChanged(root_ids):
+                self.write_event(event="roots", ids=root_ids)
             case effects.Warn(message):
                 self.write_event(event="warning", message=message)
             case Stopping(task_id, within_s):
@@ -314,7 +314,6 @@ class Process:
                     rows=database.load(),
                     managers=config.managers,
                     certificate_role=_node_role(self._bundle),
-                    root_certificate_pem=self._bundle.root_pem,
                     description=description,
                     address=config.advertise_host,
                     grpc_ports=(config.node_port, image_port),
@@ -359,6 +358,7 @@ class Process:
     def _describe_node(self) -> api.NodeDescription:
         assert self._choice is not None
         description = describe(self._config, self._choice)
+        description.root_ids.extend(self._bundle.root_ids)
         if self._images is not None:
             description.images.CopyFrom(self._images.reported)
         description.data_path.CopyFrom(
@@ -404,9 +404,8 @@ class Process:
     def _set_bundle(self, bundle: NodeBundle) -> None:
         self._bundle = bundle
         assert self._agent is not None
-        self._agent.deliver(
-            events.CertificateRenewed(_node_role(self._bundle), self._bundle.root_pem)
-        )
+        self._agent.deliver(events.Described(self._describe_node()))
+        self._agent.deliver(events.CertificateRenewed(_node_role(bundle)))
 
     def _apply_settings(self, settings: dict[str, Any]) -> None:
         """Apply settings that swarmd has reloaded. The keys are field names of Config."""

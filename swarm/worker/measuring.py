@@ -13,11 +13,12 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.usage_pb2_grpc import TaskNodeServicer
+from swarm.security.roles import Peer
 from swarm.worker.runtime.port import ContainerState, Runtime, Stats, Traffic
 
 Context = grpc.aio.ServicerContext[Any, Any]
 # Authorizes a gRPC call, given its context, service name and method name.
-Guard = Callable[[Context, str, str], AbstractAsyncContextManager[None]]
+Guard = Callable[[Context, str, str], AbstractAsyncContextManager[Peer]]
 
 
 class TaskNode(TaskNodeServicer):

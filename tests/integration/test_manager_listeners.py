@@ -5,8 +5,9 @@ import base64
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
@@ -24,20 +25,24 @@ from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.api.v1.raft_pb2_grpc import RaftStub
+from swarm.client import Client, SwarmError, contexts
 from swarm.manager.api.callers import FORWARDED_FOR, CallContext
 from swarm.manager.api.calls import CallStream
+from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.errors import Unavailable
 from swarm.manager.transport import RAFT_ID_METADATA
 from swarm.model import limits
 from swarm.model.acting import ACTS_AS, Visitor
 from swarm.model.login import Login
+from swarm.model.messages import copy_with
+from swarm.model.roots import is_rotating, trusted_root_ids
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import ControlOnSocket
 from swarm.node.errors import JoinError
-from swarm.node.joining import join_cluster
+from swarm.node.joining import join_cluster, renew_certificate
 from swarm.node.manager_server import ManagerServer
 from swarm.node.node import Node
 from swarm.node.state import StateFolder
@@ -46,6 +51,7 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
+    cross_sign,
     issue_node_certificate,
     issue_user_certificate,
     key_id_of_request,
@@ -59,6 +65,7 @@ from swarm.security.tls import (
     node_server_credentials,
 )
 from swarm.security.tokens import generate_token
+from swarm.security.user_tokens import format_token, parse_token
 from tests.support.users import ROOT
 from tests.support.waiting import WAIT_S
 
@@ -127,6 +134,30 @@ class OneManager:
         )
         made = (await self.role.unguarded.CreateUser(request, CallContext(ROOT))).credentials
         return NodeBundle(keys.key_pem, made.certificate_pem, made.root_certificate_pem)
+
+    def forge(self, root: KeyPair, node_id: str = "") -> NodeBundle:
+        """Return a manager's certificate for a new key, as a thief of `root` can make it."""
+        keys = create_request()
+        certificate = issue_node_certificate(
+            root,
+            keys.csr_pem,
+            node_id=node_id or key_id_of_request(keys.csr_pem),
+            cluster_id=self.state.cluster_id,
+            role=Role.MANAGER,
+            now=datetime.now(UTC),
+        )
+        return NodeBundle(keys.key_pem, certificate, root.certificate_pem)
+
+    async def rotate_root(self) -> None:
+        """Rotate the root, and report in the agents' place that all nodes have renewed."""
+        await self.role.unguarded.RotateRoot(api.RotateRootRequest(force=True), CallContext(ROOT))
+        for node in map(copy_with, list(self.store.nodes())):
+            node.description.root_ids[:] = trusted_root_ids(self.store.cluster())
+            await self.role.manager.propose(api.Transaction(changes=[replacement_of(node)]))
+        async with asyncio.timeout(WAIT_S):
+            while is_rotating(self.store.cluster()):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        self.bundle = self.role.sign_own_certificate()
 
     def admin(self) -> grpc.aio.Channel:
         assert self.alice is not None
@@ -543,20 +574,12 @@ async def test_returning_manager_accepts_newly_joined_leader(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A lagging manager may learn of a new member only from that member's own Raft messages."""
-    keys = create_request()
-    certificate = issue_node_certificate(
-        manager.root,
-        keys.csr_pem,
-        node_id=key_id_of_request(keys.csr_pem),
-        cluster_id=manager.state.cluster_id,
-        role=Role.MANAGER,
-        now=datetime.now(UTC),
-    )
-    newcomer = NodeBundle(keys.key_pem, certificate, manager.root.certificate_pem)
+    newcomer = manager.forge(manager.root)
     async with manager.channel(newcomer) as channel:
         code, _ = await refused(RaftStub(channel).Stream())  # type: ignore[arg-type]
         assert code is grpc.StatusCode.PERMISSION_DENIED, "with a leader it would be known"
         monkeypatch.setattr(manager.role.manager, "read", _no_leader)
+        monkeypatch.setattr(type(manager.role.manager.core), "leader", 0)
         await _write_and_finish(RaftStub(channel).Stream())
         code, _ = await refused(ManagersStub(channel).JoinRaft(api.JoinRaftRequest()))
         assert code is grpc.StatusCode.UNAVAILABLE
@@ -570,6 +593,90 @@ async def test_returning_manager_accepts_newly_joined_leader(
         member = api.Member(raft_id=78, node_id=newcomer.identity.node_id)
         monkeypatch.setattr(type(store), "members", lambda _: [removed, member])
         await _write_and_finish(RaftStub(channel).Stream())
+
+
+async def test_manager_without_leader_wants_its_newest_root(
+    manager: OneManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    thief = manager.forge(manager.root)
+    await manager.rotate_root()
+    # This newcomer has a root that is even newer, and that the manager hasn't heard of.
+    now = datetime.now(UTC)
+    newer = create_root(manager.state.cluster_id, now=now)
+    newcomer = manager.forge(newer)
+    chain = newcomer.certificate_pem + cross_sign(manager.root, newer.certificate_pem, now=now)
+    monkeypatch.setattr(manager.role.manager, "read", _no_leader)
+    monkeypatch.setattr(type(manager.role.manager.core), "leader", 0)
+    async with manager.channel(thief) as channel:
+        _, said = await refused(RaftStub(channel).Stream())  # type: ignore[arg-type]
+        assert "does not have a leader" in said
+    newcomer = NodeBundle(newcomer.key_pem, chain, manager.root.certificate_pem)
+    async with manager.channel(newcomer) as channel:
+        await _write_and_finish(RaftStub(channel).Stream())
+
+
+async def test_only_key_and_stored_role_make_a_manager(manager: OneManager, asks: Asks) -> None:
+    demoted, answer = await manager.join(manager.token("manager"))
+    forged = [manager.forge(manager.root, key) for key in ("", manager.state.node_id)]
+    async with manager.channel(demoted) as channel:
+        forward = partial(asks(channel).ListUsers, api.ListUsersRequest(), metadata=FOR_ROOT)
+        await forward()
+        relay = ManagersStub(channel).Relay()
+        await relay.write(api.RelayBatch())
+        await ManagersStub(channel).GetRaftStatus(api.RaftStatusRequest())
+        node = copy_with(manager.store.node(answer.node_id), role=api.NODE_ROLE_WORKER)
+        node.spec.role = api.NODE_ROLE_WORKER
+        await manager.role.manager.propose(api.Transaction(changes=[replacement_of(node)]))
+        assert (await refused(forward()))[0] is grpc.StatusCode.PERMISSION_DENIED
+        with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            await relay.write(api.RelayBatch())
+        assert await relay.code() is not grpc.StatusCode.OK, "an open stream ends"
+    for bundle in (demoted, *forged):
+        async with manager.channel(bundle) as channel:
+            for call in (
+                ControlStub(channel).ListUsers(api.ListUsersRequest(), metadata=FOR_ROOT),
+                ManagersStub(channel).JoinRaft(api.JoinRaftRequest()),
+                RaftStub(channel).Stream(),
+            ):
+                assert (await refused(call))[0] is grpc.StatusCode.PERMISSION_DENIED
+
+
+async def test_old_nodes_and_tokens_last_four_rotations(
+    manager: OneManager, tmp_path: Path
+) -> None:
+    assert manager.alice is not None
+    join_token, address = manager.token("worker"), manager.addresses.node_address
+    worker, _ = await manager.join(join_token)
+    credentials = api.Credentials(
+        key_pem=manager.alice.key_pem,
+        certificate_pem=manager.alice.certificate_pem,
+        root_certificate_pem=manager.alice.root_pem,
+        manager_addresses=[address],
+    )
+    environment = {"HOME": str(tmp_path), "SWARM_CONTEXT": "lab"}
+    folder = contexts.contexts_dir(environment) / "lab"
+    folder.mkdir(parents=True)
+    (folder / contexts.META_FILE).write_text("{}")
+    (folder / contexts.TOKEN_FILE).write_text(format_token(credentials))
+
+    def call_as_alice() -> bytes:
+        with Client.from_env(environment) as client:
+            client.users.get_caller()
+        return parse_token(contexts.load(environment, "lab").token).root_certificate_pem
+
+    for _ in range(limits.FORMER_ROOTS_MAX):
+        await manager.rotate_root()
+    assert await asyncio.to_thread(call_as_alice) == manager.root.certificate_pem
+    assert await asyncio.to_thread(call_as_alice) == manager.root.certificate_pem
+    with pytest.raises(JoinError, match="other roots"):
+        await renew_certificate(worker, [address], ["announced"])
+    assert (await renew_certificate(worker, [address])).root_pem == manager.root.certificate_pem
+    with pytest.raises(SecurityError, match="doesn't belong to this cluster"):
+        await manager.join(join_token)
+    await manager.rotate_root()
+    with pytest.raises(SwarmError, match=r"Cannot connect|Socket closed|Stream removed"):
+        await asyncio.to_thread(call_as_alice)
+    await manager.join(manager.token("worker"))
 
 
 async def _no_leader(timeout_s: float) -> None:
@@ -613,8 +720,14 @@ async def test_manager_renews_its_own_expired_certificate(
     assert validity_of(manager.bundle.certificate_pem)[1] > datetime.now(UTC) + timedelta(days=80)
     async with manager.channel(manager.bundle) as channel:
         ask = CertificatesStub(channel).RenewCertificate
-        answer = await ask(api.RenewCertificateRequest(csr_pem=create_request().csr_pem))
+        answer = await ask(
+            api.RenewCertificateRequest(csr_pem=create_request(manager.bundle.key_pem).csr_pem)
+        )
+        code, said = await refused(
+            ask(api.RenewCertificateRequest(csr_pem=create_request().csr_pem))
+        )
     assert answer.role == api.NODE_ROLE_MANAGER
+    assert (code, said[:24]) == (grpc.StatusCode.PERMISSION_DENIED, "A node must keep its key")
 
 
 def expired(certificate_pem: bytes, root: KeyPair) -> bytes:

@@ -36,6 +36,9 @@ from tests.support.task_runs import make_run
 
 pytestmark = needs("root", "skopeo", "buildah")
 
+# Only the key of a ticket's signer counts, and not its root.
+_MANAGER_ID, _MANAGER = a_node_bundle(create_root("cluster", now=datetime.now(UTC)), Role.MANAGER)
+
 
 class Node(NodeImages):
     """A node's images. Its managers name `peers`, with a ticket for the image `allowed`."""
@@ -45,7 +48,6 @@ class Node(NodeImages):
 
     def __init__(self, folder: Path, root, docker: Path | None) -> None:
         self.id, bundle = a_node_bundle(root)
-        self._manager = a_node_bundle(root, Role.MANAGER)[1]
         layout, identity = Layout(folder / "images"), Identity("cluster", self.id)
         self.runtime = (
             DockerRuntime(identity, str(docker), folder / "docker")
@@ -53,12 +55,13 @@ class Node(NodeImages):
             else OciRuntime(identity, folder / "oci", layout=layout)
         )
         super().__init__(layout, "cluster", self.id, self.runtime, lambda: bundle, lambda: None)
+        self.server.trust_managers([_MANAGER_ID])
 
     async def _find_image(self, wanted: api.FindImageRequest) -> api.FindImageResponse:
         if not wanted.pulled_reference:
             raise UnknownImage("unknown", "image")
         key = image_key(self.allowed or wanted.pulled_reference)
-        ticket = issue_ticket(self._manager, self.id, now=datetime.now(UTC), pulled_key=key)
+        ticket = issue_ticket(_MANAGER, self.id, now=datetime.now(UTC), pulled_key=key)
         return api.FindImageResponse(peers=self.peers, ticket=ticket)
 
     def as_peer(self, *, is_manager: bool = False) -> api.ImagePeerAddress:

@@ -420,7 +420,6 @@ async def fake(dispatcher, tmp_path):
             rows=database.load(),
             managers=[dispatcher.address],
             certificate_role=api.NODE_ROLE_WORKER,
-            root_certificate_pem=dispatcher.root.certificate_pem,
             description=api.NodeDescription(),
             address="127.0.0.1",
         )

@@ -78,6 +78,7 @@ async def main() -> None:
         store, settings["node_id"], find, lambda address, node: node_channel(address, node, bundle)
     )
     server = ImageServer(store, fetcher, FakeRuntime(), settings["cluster_id"], lambda: bundle)
+    server.trust_managers([settings["manager_id"]])
     port = await server.start(settings["host"])
     images = await store.load(Path(settings["archive"])) if settings["archive"] else []
     say(port=port, image=images[0].SerializeToString().hex() if images else "")

@@ -241,6 +241,12 @@ BUGS = {
         "a volume that a service needs is never pruned", needs="volumes"
     ),
     "times-overflow": Bug("core does not fail", "decisions do not fail", needs="hostile_client"),
+    "rotation-ends-early": Bug(
+        "every ready node can reach the managers during a rotation", needs="root_rotation"
+    ),
+    "thief-gets-new-root": Bug(
+        "no removed manager's disk holds the new key", needs="stolen_manager"
+    ),
     "undo-forwards": Bug(*NO_TRACES, needs="refusals"),
     "undo-leaves-deleted": Bug(*NO_TRACES, needs="refusals"),
     "undo-leaves-index": Bug(*NO_TRACES, needs="refusals secrets"),

@@ -3,8 +3,10 @@
 isort:skip_file
 The cluster object: one row, named "default" as in Docker."""
 
+from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
@@ -34,6 +36,7 @@ class ClusterSpec(_message.Message):
     ELECTION_TICK_FIELD_NUMBER: _builtins.int
     HEARTBEAT_TICK_FIELD_NUMBER: _builtins.int
     REBALANCE_AFTER_NS_FIELD_NUMBER: _builtins.int
+    FORCE_ROTATE_FIELD_NUMBER: _builtins.int
     task_history_limit: _builtins.int
     """The number of tasks kept per slot, including the current task. Negative keeps all. Default: 5."""
     heartbeat_period_ns: _builtins.int
@@ -57,6 +60,8 @@ class ClusterSpec(_message.Message):
     """How long a node must be ready before running tasks move to it, 2 minutes unless set. With 0,
     they never move.
     """
+    force_rotate: _builtins.int
+    """Docker's clients raise this number to replace the root. The engine API then calls RotateRoot."""
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     def __init__(
@@ -73,10 +78,11 @@ class ClusterSpec(_message.Message):
         election_tick: _builtins.int = ...,
         heartbeat_tick: _builtins.int = ...,
         rebalance_after_ns: _builtins.int | None = ...,
+        force_rotate: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "rebalance_after_ns", b"rebalance_after_ns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "election_tick", b"election_tick", "heartbeat_period_ns", b"heartbeat_period_ns", "heartbeat_tick", b"heartbeat_tick", "max_snapshots", b"max_snapshots", "rebalance_after_ns", b"rebalance_after_ns", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "election_tick", b"election_tick", "force_rotate", b"force_rotate", "heartbeat_period_ns", b"heartbeat_period_ns", "heartbeat_tick", b"heartbeat_tick", "max_snapshots", b"max_snapshots", "rebalance_after_ns", b"rebalance_after_ns", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rebalance_after_ns: _TypeAlias = _typing.Literal["rebalance_after_ns"]  # noqa: Y015
     _WhichOneofArgType__rebalance_after_ns: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns"]  # noqa: Y015
@@ -116,6 +122,80 @@ class ClusterSecrets(_message.Message):
 Global___ClusterSecrets: _TypeAlias = ClusterSecrets  # noqa: Y015
 
 @_typing.final
+class FormerRoot(_message.Message):
+    """A root that has been replaced. Its private key is deleted (decision 65)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
+    CROSS_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
+    IS_TRUSTED_FIELD_NUMBER: _builtins.int
+    certificate_pem: _builtins.bytes
+    cross_certificate_pem: _builtins.bytes
+    """The next newer root, signed by this one."""
+    is_trusted: _builtins.bool
+    """Nodes trust this root until the rotation has ended."""
+    def __init__(
+        self,
+        *,
+        certificate_pem: _builtins.bytes = ...,
+        cross_certificate_pem: _builtins.bytes = ...,
+        is_trusted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cross_certificate_pem", b"cross_certificate_pem", "is_trusted", b"is_trusted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FormerRoot: _TypeAlias = FormerRoot  # noqa: Y015
+
+@_typing.final
+class StolenNode(_message.Message):
+    """The record of `node rm --stolen`. It lets a repeated command list the same things."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    WAS_MANAGER_FIELD_NUMBER: _builtins.int
+    REMOVED_AT_NS_FIELD_NUMBER: _builtins.int
+    SERVICE_IDS_FIELD_NUMBER: _builtins.int
+    SECRET_IDS_FIELD_NUMBER: _builtins.int
+    CONFIG_IDS_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    hostname: _builtins.str
+    was_manager: _builtins.bool
+    """True if the node was ever a manager, and so knew everything."""
+    removed_at_ns: _builtins.int
+    @_builtins.property
+    def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The objects of a worker's tasks, as far as their history was kept."""
+
+    @_builtins.property
+    def secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def config_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        hostname: _builtins.str = ...,
+        was_manager: _builtins.bool = ...,
+        removed_at_ns: _builtins.int = ...,
+        service_ids: _abc.Iterable[_builtins.str] | None = ...,
+        secret_ids: _abc.Iterable[_builtins.str] | None = ...,
+        config_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_ids", b"config_ids", "hostname", b"hostname", "id", b"id", "removed_at_ns", b"removed_at_ns", "secret_ids", b"secret_ids", "service_ids", b"service_ids", "was_manager", b"was_manager"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StolenNode: _TypeAlias = StolenNode  # noqa: Y015
+
+@_typing.final
 class Cluster(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -128,8 +208,11 @@ class Cluster(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     REGISTRY_FIELD_NUMBER: _builtins.int
+    FORMER_ROOTS_FIELD_NUMBER: _builtins.int
+    STOLEN_NODES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     root_certificate_pem: _builtins.bytes
+    """The newest root, which issues all certificates."""
     incarnation: _builtins.int
     """Increased by force-new-cluster and restore. Agents reject assignments from older incarnations."""
     feature_level: _builtins.int
@@ -144,6 +227,12 @@ class Cluster(_message.Message):
     def network(self) -> _network_pb2.NetworkSettings: ...
     @_builtins.property
     def registry(self) -> _registry_pb2.RegistrySettings: ...
+    @_builtins.property
+    def former_roots(self) -> _containers.RepeatedCompositeFieldContainer[Global___FormerRoot]:
+        """Both lists begin with their newest entry."""
+
+    @_builtins.property
+    def stolen_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StolenNode]: ...
     def __init__(
         self,
         *,
@@ -156,11 +245,179 @@ class Cluster(_message.Message):
         feature_level: _builtins.int = ...,
         network: _network_pb2.NetworkSettings | None = ...,
         registry: _registry_pb2.RegistrySettings | None = ...,
+        former_roots: _abc.Iterable[Global___FormerRoot] | None = ...,
+        stolen_nodes: _abc.Iterable[Global___StolenNode] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "registry", b"registry", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Cluster: _TypeAlias = Cluster  # noqa: Y015
+
+@_typing.final
+class RotateRootRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    force: _builtins.bool
+    """If set, the rotation may lock out the tokens and workers that need the oldest former root."""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RotateRootRequest: _TypeAlias = RotateRootRequest  # noqa: Y015
+
+@_typing.final
+class RotateRootResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RotateRootResponse: _TypeAlias = RotateRootResponse  # noqa: Y015
+
+@_typing.final
+class RemoveStolenNodeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    ABANDON_VOLUMES_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    reference: _builtins.str
+    force: _builtins.bool
+    """This is the same as RotateRootRequest.force."""
+    abandon_volumes: _builtins.bool
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        reference: _builtins.str = ...,
+        force: _builtins.bool = ...,
+        abandon_volumes: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandon_volumes", b"abandon_volumes", "force", b"force", "reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveStolenNodeRequest: _TypeAlias = RemoveStolenNodeRequest  # noqa: Y015
+
+@_typing.final
+class Exposure(_message.Message):
+    """What a stolen node could read, and is still in use. Each list has sorted names."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SECRETS_FIELD_NUMBER: _builtins.int
+    CONFIGS_FIELD_NUMBER: _builtins.int
+    ENVIRONMENTS_FIELD_NUMBER: _builtins.int
+    REGISTRY_LOGINS_FIELD_NUMBER: _builtins.int
+    CHANNELS_FIELD_NUMBER: _builtins.int
+    BACKUP_PASSWORDS_FIELD_NUMBER: _builtins.int
+    S3_KEYS_FIELD_NUMBER: _builtins.int
+    REPOSITORIES_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    TOKENS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def configs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def environments(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services that have environment variables."""
+
+    @_builtins.property
+    def registry_logins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services that have a registry login."""
+
+    @_builtins.property
+    def channels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def backup_passwords(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The backup targets whose password, or whose keys for S3, the node knew."""
+
+    @_builtins.property
+    def s3_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def repositories(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The repositories for which a worker had a key, as "TARGET/NAME"."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes whose data is on the node."""
+
+    @_builtins.property
+    def tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The tokens that trust a root whose key the node knew, as "ID (USER)"."""
+
+    def __init__(
+        self,
+        *,
+        secrets: _abc.Iterable[_builtins.str] | None = ...,
+        configs: _abc.Iterable[_builtins.str] | None = ...,
+        environments: _abc.Iterable[_builtins.str] | None = ...,
+        registry_logins: _abc.Iterable[_builtins.str] | None = ...,
+        channels: _abc.Iterable[_builtins.str] | None = ...,
+        backup_passwords: _abc.Iterable[_builtins.str] | None = ...,
+        s3_keys: _abc.Iterable[_builtins.str] | None = ...,
+        repositories: _abc.Iterable[_builtins.str] | None = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        tokens: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_passwords", b"backup_passwords", "channels", b"channels", "configs", b"configs", "environments", b"environments", "registry_logins", b"registry_logins", "repositories", b"repositories", "s3_keys", b"s3_keys", "secrets", b"secrets", "tokens", b"tokens", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Exposure: _TypeAlias = Exposure  # noqa: Y015
+
+@_typing.final
+class RemoveStolenNodeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    EXPOSURE_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.str
+    @_builtins.property
+    def removed(self) -> Global___StolenNode:
+        """These are unset while the node is leaving the Raft group. The caller then repeats its request."""
+
+    @_builtins.property
+    def exposure(self) -> Global___Exposure: ...
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.str = ...,
+        removed: Global___StolenNode | None = ...,
+        exposure: Global___Exposure | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["exposure", b"exposure", "removed", b"removed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exposure", b"exposure", "node_id", b"node_id", "removed", b"removed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveStolenNodeResponse: _TypeAlias = RemoveStolenNodeResponse  # noqa: Y015

@@ -6,6 +6,7 @@ import warnings
 from swarm.api.v1 import attach_pb2 as swarm_dot_api_dot_v1_dot_attach__pb2
 from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
 from swarm.api.v1 import calls_pb2 as swarm_dot_api_dot_v1_dot_calls__pb2
+from swarm.api.v1 import cluster_pb2 as swarm_dot_api_dot_v1_dot_cluster__pb2
 from swarm.api.v1 import container_pb2 as swarm_dot_api_dot_v1_dot_container__pb2
 from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
 from swarm.api.v1 import disk_pb2 as swarm_dot_api_dot_v1_dot_disk__pb2
@@ -69,6 +70,11 @@ class ControlStub:
                 '/swarm.api.v1.Control/UnlockKey',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyResponse.FromString,
+                _registered_method=True)
+        self.RotateRoot = channel.unary_unary(
+                '/swarm.api.v1.Control/RotateRoot',
+                request_serializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RotateRootRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RotateRootResponse.FromString,
                 _registered_method=True)
         self.CreateUser = channel.unary_unary(
                 '/swarm.api.v1.Control/CreateUser',
@@ -139,6 +145,11 @@ class ControlStub:
                 '/swarm.api.v1.Control/RemoveNode',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.FromString,
+                _registered_method=True)
+        self.RemoveStolenNode = channel.unary_unary(
+                '/swarm.api.v1.Control/RemoveStolenNode',
+                request_serializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RemoveStolenNodeRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RemoveStolenNodeResponse.FromString,
                 _registered_method=True)
         self.CreateService = channel.unary_unary(
                 '/swarm.api.v1.Control/CreateService',
@@ -586,6 +597,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RotateRoot(self, request, context):
+        """Replaces the root and the join tokens. The nodes then renew their certificates.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateUser(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -668,6 +686,13 @@ class ControlServicer:
 
     def RemoveNode(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveStolenNode(self, request, context):
+        """Takes the next step to remove a node and to replace the keys that it knew.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1206,6 +1231,11 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UnlockKeyResponse.SerializeToString,
             ),
+            'RotateRoot': grpc.unary_unary_rpc_method_handler(
+                    servicer.RotateRoot,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RotateRootRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RotateRootResponse.SerializeToString,
+            ),
             'CreateUser': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateUser,
                     request_deserializer=swarm_dot_api_dot_v1_dot_user__pb2.CreateUserRequest.FromString,
@@ -1275,6 +1305,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveNode,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.SerializeToString,
+            ),
+            'RemoveStolenNode': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveStolenNode,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RemoveStolenNodeRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_cluster__pb2.RemoveStolenNodeResponse.SerializeToString,
             ),
             'CreateService': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateService,
@@ -1833,6 +1868,33 @@ class Control:
             _registered_method=True)
 
     @staticmethod
+    def RotateRoot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RotateRoot',
+            swarm_dot_api_dot_v1_dot_cluster__pb2.RotateRootRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_cluster__pb2.RotateRootResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def CreateUser(request,
             target,
             options=(),
@@ -2200,6 +2262,33 @@ class Control:
             '/swarm.api.v1.Control/RemoveNode',
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveStolenNode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RemoveStolenNode',
+            swarm_dot_api_dot_v1_dot_cluster__pb2.RemoveStolenNodeRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_cluster__pb2.RemoveStolenNodeResponse.FromString,
             options,
             channel_credentials,
             insecure,

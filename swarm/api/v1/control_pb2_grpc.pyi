@@ -10,6 +10,7 @@ from grpc import aio as _aio
 from swarm.api.v1 import attach_pb2 as _attach_pb2
 from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import calls_pb2 as _calls_pb2
+from swarm.api.v1 import cluster_pb2 as _cluster_pb2
 from swarm.api.v1 import container_pb2 as _container_pb2
 from swarm.api.v1 import control_pb2 as _control_pb2
 from swarm.api.v1 import disk_pb2 as _disk_pb2
@@ -50,6 +51,8 @@ class ControlStub:
     """Reports on all managers once a second, and immediately after an election. It needs no leader."""
     JoinTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.JoinTokensRequest, _control_pb2.JoinTokensResponse]
     UnlockKey: _grpc.UnaryUnaryMultiCallable[_control_pb2.UnlockKeyRequest, _control_pb2.UnlockKeyResponse]
+    RotateRoot: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RotateRootRequest, _cluster_pb2.RotateRootResponse]
+    """Replaces the root and the join tokens. The nodes then renew their certificates."""
     CreateUser: _grpc.UnaryUnaryMultiCallable[_user_pb2.CreateUserRequest, _user_pb2.CreateUserResponse]
     GetUser: _grpc.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.GetUserResponse]
     ListUsers: _grpc.UnaryUnaryMultiCallable[_user_pb2.ListUsersRequest, _user_pb2.ListUsersResponse]
@@ -66,6 +69,8 @@ class ControlStub:
     ListNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesResponse]
     UpdateNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]
+    RemoveStolenNode: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveStolenNodeRequest, _cluster_pb2.RemoveStolenNodeResponse]
+    """Takes the next step to remove a node and to replace the keys that it knew."""
     CreateService: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]
     GetService: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]
     ListServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]
@@ -173,6 +178,8 @@ class ControlAsyncStub(ControlStub):
     """Reports on all managers once a second, and immediately after an election. It needs no leader."""
     JoinTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.JoinTokensRequest, _control_pb2.JoinTokensResponse]  # type: ignore[assignment]
     UnlockKey: _aio.UnaryUnaryMultiCallable[_control_pb2.UnlockKeyRequest, _control_pb2.UnlockKeyResponse]  # type: ignore[assignment]
+    RotateRoot: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RotateRootRequest, _cluster_pb2.RotateRootResponse]  # type: ignore[assignment]
+    """Replaces the root and the join tokens. The nodes then renew their certificates."""
     CreateUser: _aio.UnaryUnaryMultiCallable[_user_pb2.CreateUserRequest, _user_pb2.CreateUserResponse]  # type: ignore[assignment]
     GetUser: _aio.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.GetUserResponse]  # type: ignore[assignment]
     ListUsers: _aio.UnaryUnaryMultiCallable[_user_pb2.ListUsersRequest, _user_pb2.ListUsersResponse]  # type: ignore[assignment]
@@ -189,6 +196,8 @@ class ControlAsyncStub(ControlStub):
     ListNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesResponse]  # type: ignore[assignment]
     UpdateNode: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]  # type: ignore[assignment]
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]  # type: ignore[assignment]
+    RemoveStolenNode: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveStolenNodeRequest, _cluster_pb2.RemoveStolenNodeResponse]  # type: ignore[assignment]
+    """Takes the next step to remove a node and to replace the keys that it knew."""
     CreateService: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]  # type: ignore[assignment]
     GetService: _aio.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]  # type: ignore[assignment]
     ListServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]  # type: ignore[assignment]
@@ -325,6 +334,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_control_pb2.UnlockKeyResponse, _abc.Awaitable[_control_pb2.UnlockKeyResponse]]: ...
 
     @_abc_1.abstractmethod
+    def RotateRoot(
+        self,
+        request: _cluster_pb2.RotateRootRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RotateRootResponse, _abc.Awaitable[_cluster_pb2.RotateRootResponse]]:
+        """Replaces the root and the join tokens. The nodes then renew their certificates."""
+
+    @_abc_1.abstractmethod
     def CreateUser(
         self,
         request: _user_pb2.CreateUserRequest,
@@ -423,6 +440,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RemoveNodeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RemoveNodeResponse, _abc.Awaitable[_control_pb2.RemoveNodeResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveStolenNode(
+        self,
+        request: _cluster_pb2.RemoveStolenNodeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveStolenNodeResponse, _abc.Awaitable[_cluster_pb2.RemoveStolenNodeResponse]]:
+        """Takes the next step to remove a node and to replace the keys that it knew."""
 
     @_abc_1.abstractmethod
     def CreateService(

@@ -216,15 +216,23 @@ class SessionInfo(_message.Message):
     HEARTBEAT_PERIOD_NS_FIELD_NUMBER: _builtins.int
     MANAGERS_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
-    ROOT_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
+    ROOT_IDS_FIELD_NUMBER: _builtins.int
+    MANAGER_IDS_FIELD_NUMBER: _builtins.int
     session_id: _builtins.str
     heartbeat_period_ns: _builtins.int
-    root_certificate_pem: _builtins.bytes
     @_builtins.property
     def managers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ManagerAddress]: ...
     @_builtins.property
     def node(self) -> _node_pb2.Node:
         """The agent's own node. If the role differs from its certificate, it renews the certificate."""
+
+    @_builtins.property
+    def root_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The roots to trust, newest first. If they differ from the node's, it renews its certificate."""
+
+    @_builtins.property
+    def manager_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The nodes in the Raft group, including learners. The agent obeys only their keys."""
 
     def __init__(
         self,
@@ -233,11 +241,12 @@ class SessionInfo(_message.Message):
         heartbeat_period_ns: _builtins.int = ...,
         managers: _abc.Iterable[Global___ManagerAddress] | None = ...,
         node: _node_pb2.Node | None = ...,
-        root_certificate_pem: _builtins.bytes = ...,
+        root_ids: _abc.Iterable[_builtins.str] | None = ...,
+        manager_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_period_ns", b"heartbeat_period_ns", "managers", b"managers", "node", b"node", "root_certificate_pem", b"root_certificate_pem", "session_id", b"session_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_period_ns", b"heartbeat_period_ns", "manager_ids", b"manager_ids", "managers", b"managers", "node", b"node", "root_ids", b"root_ids", "session_id", b"session_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

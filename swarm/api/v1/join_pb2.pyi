@@ -105,12 +105,15 @@ class JoinClusterResponse(_message.Message):
     ROLE_FIELD_NUMBER: _builtins.int
     CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     ROOT_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
+    FORMER_ROOTS_PEM_FIELD_NUMBER: _builtins.int
     MANAGERS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     role: _node_pb2.NodeRole.ValueType
     certificate_pem: _builtins.bytes
+    """These three fields are the same as in RenewCertificateResponse."""
     root_certificate_pem: _builtins.bytes
+    former_roots_pem: _builtins.bytes
     @_builtins.property
     def managers(self) -> _containers.RepeatedCompositeFieldContainer[_dispatcher_pb2.ManagerAddress]:
         """The addresses of the managers' mutual TLS listeners."""
@@ -123,11 +126,12 @@ class JoinClusterResponse(_message.Message):
         role: _node_pb2.NodeRole.ValueType = ...,
         certificate_pem: _builtins.bytes = ...,
         root_certificate_pem: _builtins.bytes = ...,
+        former_roots_pem: _builtins.bytes = ...,
         managers: _abc.Iterable[_dispatcher_pb2.ManagerAddress] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "managers", b"managers", "node_id", b"node_id", "role", b"role", "root_certificate_pem", b"root_certificate_pem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "cluster_id", b"cluster_id", "former_roots_pem", b"former_roots_pem", "managers", b"managers", "node_id", b"node_id", "role", b"role", "root_certificate_pem", b"root_certificate_pem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -139,6 +143,7 @@ class RenewCertificateRequest(_message.Message):
 
     CSR_PEM_FIELD_NUMBER: _builtins.int
     csr_pem: _builtins.bytes
+    """It must have the node's own key."""
     def __init__(
         self,
         *,
@@ -159,19 +164,25 @@ class RenewCertificateResponse(_message.Message):
     ROLE_FIELD_NUMBER: _builtins.int
     CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     ROOT_CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
+    FORMER_ROOTS_PEM_FIELD_NUMBER: _builtins.int
     role: _node_pb2.NodeRole.ValueType
     certificate_pem: _builtins.bytes
+    """The node's certificate, followed by the cross certificates."""
     root_certificate_pem: _builtins.bytes
+    """The roots to trust, newest first."""
+    former_roots_pem: _builtins.bytes
+    """The older roots, which a caller's certificate may still have."""
     def __init__(
         self,
         *,
         role: _node_pb2.NodeRole.ValueType = ...,
         certificate_pem: _builtins.bytes = ...,
         root_certificate_pem: _builtins.bytes = ...,
+        former_roots_pem: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "role", b"role", "root_certificate_pem", b"root_certificate_pem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "former_roots_pem", b"former_roots_pem", "role", b"role", "root_certificate_pem", b"root_certificate_pem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

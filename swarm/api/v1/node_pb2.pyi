@@ -377,6 +377,7 @@ class NodeDescription(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     CONDITIONS_FIELD_NUMBER: _builtins.int
     STEP_RESULTS_FIELD_NUMBER: _builtins.int
+    ROOT_IDS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
@@ -408,6 +409,10 @@ class NodeDescription(_message.Message):
     def step_results(self) -> _containers.RepeatedCompositeFieldContainer[_transfer_pb2.StepResult]:
         """The results of the node's volume steps. Each stays until its step is withdrawn."""
 
+    @_builtins.property
+    def root_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of the roots that the node trusts. The first has issued the node's certificate."""
+
     def __init__(
         self,
         *,
@@ -423,10 +428,11 @@ class NodeDescription(_message.Message):
         routes: _abc.Iterable[_builtins.str] | None = ...,
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         step_results: _abc.Iterable[_transfer_pb2.StepResult] | None = ...,
+        root_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources", "volume_key", b"volume_key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "step_results", b"step_results", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -476,7 +482,7 @@ class Node(_message.Message):
     QUARANTINE_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
     id: _builtins.str
-    """25 characters of base36, from the digest of the node's first public key."""
+    """25 characters of base36, from the digest of the node's public key, which never changes."""
     role: Global___NodeRole.ValueType
     """The role in effect. It changes after the node leaves the Raft group, or before it joins."""
     certificate_pem: _builtins.bytes

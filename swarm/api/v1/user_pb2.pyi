@@ -149,6 +149,7 @@ class Token(_message.Message):
     ISSUED_AT_NS_FIELD_NUMBER: _builtins.int
     EXPIRES_AT_NS_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
+    ROOT_ID_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The digest of the token's public key."""
     who: _builtins.str
@@ -156,6 +157,8 @@ class Token(_message.Message):
     issued_at_ns: _builtins.int
     expires_at_ns: _builtins.int
     description: _builtins.str
+    root_id: _builtins.str
+    """The root that has issued the token's certificate."""
     def __init__(
         self,
         *,
@@ -164,10 +167,11 @@ class Token(_message.Message):
         issued_at_ns: _builtins.int = ...,
         expires_at_ns: _builtins.int = ...,
         description: _builtins.str = ...,
+        root_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "expires_at_ns", b"expires_at_ns", "id", b"id", "issued_at_ns", b"issued_at_ns", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "expires_at_ns", b"expires_at_ns", "id", b"id", "issued_at_ns", b"issued_at_ns", "root_id", b"root_id", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import IO
@@ -18,6 +19,7 @@ from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
 from swarm.cli.volume.lost import restore_lost
+from swarm.client import Client
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
 
@@ -134,8 +136,24 @@ def restore(
         "off. Find nodes that are down with 'swarmctl node ls', and remove the ones that "
         "won't return.\nTo add managers, run 'swarmctl swarm join-token manager'."
     )
+    _list_tokens(session.client)
     if volumes:
         restore_lost(session.client, force=True, plan=False, quiet=False)
+
+
+def _list_tokens(client: Client) -> None:
+    lines = [
+        f"  {token.id} ({user.spec.annotations.name})"
+        for user in client.users.list()
+        for token in user.tokens
+        if token.expires_at_ns > time.time_ns()
+    ]
+    if lines:
+        click.echo(
+            "These tokens are valid, even if you revoked them after the backup. Revoke them again "
+            "with 'swarmctl user token rm ID':"
+        )
+        click.echo("\n".join(lines))
 
 
 def _restore_requests(

@@ -7,6 +7,7 @@ import sys
 import click
 
 from swarm import api
+from swarm.cli.cluster.ca import ca
 from swarm.cli.framework.command import DockerGroup, was_given
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -56,6 +57,7 @@ _UNSUPPORTED_SETTINGS = ("--external-ca",)
 
 
 swarm = DockerGroup("swarm", help="Manage Swarm")
+swarm.add_command(ca)
 
 
 _setting_flags = option_group(
@@ -170,7 +172,7 @@ def init(
     )
     if autolock:
         click.echo()
-        _print_unlock_key(answer.unlock_key)
+        print_unlock_key(answer.unlock_key)
 
 
 def _reject_settings(ctx: click.Context) -> None:
@@ -257,20 +259,6 @@ def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
     _print_join_line(role, token, address)
 
 
-@swarm.command(
-    "ca",
-    help="Display the root CA",
-    unsupported=(
-        "--ca-cert", "--ca-key", "--cert-expiry", "--detach", "-d",
-        "--external-ca", "--quiet", "-q", "--rotate",
-    ),
-)  # fmt: skip
-@click.pass_obj
-def ca(session: Session) -> None:
-    view = session.client.cluster.get()
-    click.echo(view.cluster.root_certificate_pem.decode().rstrip("\n"))
-
-
 @swarm.command("leave", help="Leave the swarm")
 @docker_bool_option("--force", "-f", help="Force this node to leave the swarm, ignoring warnings")
 @click.pass_obj
@@ -295,7 +283,7 @@ def update(ctx: click.Context, **settings: int | None) -> None:
     retry_on_conflict(lambda: _update_cluster(session.client, settings))
     click.echo("Swarm updated.")
     if settings["autolock"]:
-        _print_unlock_key(session.client.cluster.unlock_key())
+        print_unlock_key(session.client.cluster.unlock_key())
 
 
 def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
@@ -329,10 +317,10 @@ def unlock_key(session: Session, quiet: bool, rotate: bool) -> None:
         return
     if rotate:
         click.echo("Successfully rotated manager unlock key.\n")
-    _print_unlock_key(key)
+    print_unlock_key(key)
 
 
-def _print_unlock_key(key: str) -> None:
+def print_unlock_key(key: str) -> None:
     click.echo(
         "To unlock a swarm manager after it restarts, run the `swarmctl swarm unlock`\n"
         f"command and provide the following key:\n\n    {key}\n\n"

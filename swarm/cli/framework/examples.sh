@@ -448,6 +448,8 @@ swarmctl node demote n2 n3
 
 # Print the certificate that all nodes trust
 swarmctl swarm ca
+# Replace it and the join tokens, while everything keeps running
+swarmctl swarm ca --rotate
 # Lock the managers. After a restart, each of them needs the unlock key
 swarmctl swarm update --autolock
 # Save the key that unlocks managers

@@ -6,9 +6,10 @@ import click
 
 from swarm import api
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import act_on_each
+from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
+from swarm.cli.node.stolen import remove_stolen
 from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.plan import ask_to_abandon, print_plan
 
@@ -21,13 +22,26 @@ from swarm.cli.service.plan import ask_to_abandon, print_plan
 )
 @docker_bool_option("--force", "-f", help="Force remove a node from the swarm")
 @docker_bool_option("--abandon-volumes", help="Let services start without the data on the node")
+@docker_bool_option(
+    "--stolen", help="Also replace the keys that the node knew, and list its secrets"
+)
 @plan_flag
 @click.argument("nodes", nargs=-1, required=True)
 @click.pass_obj
 def rm(
-    session: Session, nodes: tuple[str, ...], force: bool, abandon_volumes: bool, plan: bool
+    session: Session,
+    nodes: tuple[str, ...],
+    force: bool,
+    abandon_volumes: bool,
+    stolen: bool,
+    plan: bool,
 ) -> int | None:
     client = session.client
+    if stolen and plan:
+        raise CliError("--plan can't be used with --stolen.")
+    if stolen:
+        remove_stolen(client, nodes, force=force, abandon_volumes=abandon_volumes)
+        return None
 
     def removal_of(reference: str) -> api.PlannedChange:
         key = client.nodes.get(reference).node.id if reference == "self" else reference

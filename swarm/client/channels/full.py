@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -16,6 +16,7 @@ from swarm.client.channels import CallError, StatusCode, parse_response, path_of
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.model.acting import ACTS_AS, ACTS_FOR, Visitor
 from swarm.model.local_calls import ACCEPTS_LOCAL
+from swarm.model.roots import NEW_ROOT_TRAILER, ROOT_HEADER, root_id_of
 
 _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -33,7 +34,8 @@ class FullChannel:
     """A Channel to `target`.
 
     With `credentials`, it uses mutual TLS. `acts_for` and `acts_as` name the person on whose behalf
-    all calls are made. With `accepts_local`, a worker answers for its own containers.
+    all calls are made. With `accepts_local`, a worker answers for its own containers. If the
+    cluster's root was replaced, the channel updates `credentials` and passes them to `on_new_root`.
     """
 
     def __init__(
@@ -44,7 +46,10 @@ class FullChannel:
         *,
         acts_as: Visitor | None = None,
         accepts_local: bool = False,
+        on_new_root: Callable[[api.Credentials], None] | None = None,
     ) -> None:
+        self._credentials = credentials
+        self._on_new_root = on_new_root
         self._metadata = ((ACTS_FOR, acts_for),) if acts_for else ()
         if acts_as is not None:
             self._metadata += ((ACTS_AS, acts_as.to_header()),)
@@ -53,6 +58,7 @@ class FullChannel:
         if credentials is None:
             self._channel = grpc.insecure_channel(target, options=_OPTIONS)
         else:
+            self._metadata += ((ROOT_HEADER, root_id_of(credentials.root_certificate_pem)),)
             tls = grpc.ssl_channel_credentials(
                 credentials.root_certificate_pem, credentials.key_pem, credentials.certificate_pem
             )
@@ -64,8 +70,18 @@ class FullChannel:
         prepare = getattr(self._channel, f"{requests}_{responses}")
         send = prepare(path_of(method), _serialize, partial(parse_response, method))
         with _translate_errors():
-            response = send(request, timeout, self._metadata)
-        return _translate_stream(response) if method.server_streaming else response
+            if method.server_streaming:
+                return _translate_stream(send(request, timeout, self._metadata))
+            response, call = send.with_call(request, timeout, self._metadata)
+        self._adopt_root(dict[str, Any](call.trailing_metadata() or ()).get(NEW_ROOT_TRAILER))
+        return response
+
+    def _adopt_root(self, root_pem: bytes | None) -> None:
+        credentials = self._credentials
+        if root_pem and credentials is not None and root_pem != credentials.root_certificate_pem:
+            credentials.root_certificate_pem = root_pem
+            if self._on_new_root is not None:
+                self._on_new_root(credentials)
 
     def close(self) -> None:
         self._channel.close()

@@ -61,13 +61,16 @@ def _inspect_swarm(request: Request) -> Json:
 
 
 def _update_swarm(request: Request) -> None:
-    """Update the cluster spec, then rotate the join tokens and the unlock key if requested.
+    """Update the cluster spec, then rotate the root, join tokens and unlock key if requested.
 
     The update comes first, so that nothing is rotated if the spec is invalid or out of date.
     """
     cluster = request.client.cluster
-    spec = merge_cluster_spec(request.body, cluster.get().cluster.spec)
+    before = cluster.get().cluster.spec
+    spec = merge_cluster_spec(request.body, before)
     cluster.update(request.get_int("version"), spec)
+    if spec.force_rotate > before.force_rotate:
+        cluster.rotate_root()
     worker, manager = request.get_bool("rotateWorkerToken"), request.get_bool("rotateManagerToken")
     if worker or manager:
         cluster.join_tokens(rotate_worker=worker, rotate_manager=manager)

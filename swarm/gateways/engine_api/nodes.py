@@ -8,7 +8,7 @@ from swarm import api
 from swarm.client.operations.filters import matcher
 from swarm.gateways.engine_api.protocol import Request, Route
 from swarm.model.docker import codec
-from swarm.model.docker.cluster import tls_info_to_json
+from swarm.model.docker.cluster import node_tls_info
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_to_json
 from swarm.model.docker.preserve_fields import preserve_node_fields
@@ -18,19 +18,17 @@ from swarm.model.docker.versions import engine_version
 def _list_nodes(request: Request) -> list[Any]:
     passes = matcher(request.client, "node", request.filters)
     nodes = request.client.nodes.list()
-    tls_info = tls_info_to_json(request.client.cluster.get().cluster.root_certificate_pem)
-    return [_node_for_clients(view, tls_info) for view in nodes if passes(view)]
+    cluster = request.client.cluster.get().cluster
+    return [_node_for_clients(view, cluster) for view in nodes if passes(view)]
 
 
 def _inspect_node(request: Request) -> Any:
     view = request.client.nodes.get(request.path["id"])
-    return _node_for_clients(
-        view, tls_info_to_json(request.client.cluster.get().cluster.root_certificate_pem)
-    )
+    return _node_for_clients(view, request.client.cluster.get().cluster)
 
 
-def _node_for_clients(view: api.NodeView, tls_info: Json) -> Json:
-    shown = node_to_json(view, tls_info)
+def _node_for_clients(view: api.NodeView, cluster: api.Cluster) -> Json:
+    shown = node_to_json(view, node_tls_info(view.node, cluster))
     if version := view.node.description.engine.engine_version:
         shown["Description"]["Engine"]["EngineVersion"] = engine_version(version)
     return shown

@@ -26,11 +26,11 @@ class Access:
         self._settings: api.GetRegistryResponse | SwarmError = SwarmError("")
         self._issuing = asyncio.Lock()
         self._context: ssl.SSLContext | None = None
-        self._issued_for: list[str] = []
+        self._issued_for: list[bytes | str] = []
         self._issued_at = 0.0
 
     async def tls_context(self) -> ssl.SSLContext:
-        """Return a context whose certificate names the registry's current addresses.
+        """Return a context whose certificate has the registry's current addresses and root.
 
         Raise OSError if the manager doesn't answer and there is no earlier certificate.
         """
@@ -38,9 +38,10 @@ class Access:
             settings = await self._current_settings()
             async with self._issuing:
                 is_old = abs(time.time() - self._issued_at) > _RENEW_AFTER_S
-                if is_old or self._issued_for != settings.addresses:
+                wanted = [settings.root_certificate_pem, *settings.addresses]
+                if is_old or self._issued_for != wanted:
                     self._context = await asyncio.to_thread(self._create_context)
-                    self._issued_for, self._issued_at = list(settings.addresses), time.time()
+                    self._issued_for, self._issued_at = wanted, time.time()
         except SwarmError as error:
             if self._context is None:
                 raise OSError(error.message) from None

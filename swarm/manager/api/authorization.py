@@ -1,19 +1,17 @@
 """The kinds of peers that may call each gRPC method of a manager.
 
 Methods that are not in `ALLOWED` are denied. A peer's role is the OU of its certificate, or LOCAL
-on the unix socket, which is protected by file permissions. A user's own rights are checked later,
-by `guard.py`.
+on the unix socket, which is protected by file permissions. `node_admission.py` then confirms a
+node's role in the store, and `guard.py` checks a user's rights.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
-import grpc.aio
-
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.manager.api.interceptor import Check, Context
 from swarm.security import roles
 from swarm.security.certificates import Role
-from swarm.security.errors import AccessDenied
 
 _USERS: Final = frozenset({Role.LOCAL, Role.USER})
 _ON_THE_NODE: Final = frozenset({Role.LOCAL})
@@ -68,7 +66,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
 RAFT_METHODS: Final = frozenset(name for name in ALLOWED if name.startswith("/swarm.api.v1.Raft/"))
 
 
-def peer_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Peer:
+def peer_of(context: Context) -> roles.Peer:
     """Identify the peer by certificate or unix socket. Raise SecurityError if that fails."""
     peer = roles.peer_from_auth_context(context.auth_context())
     if peer.role is Role.LOCAL:
@@ -77,26 +75,20 @@ def peer_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Peer:
 
 
 def check_certificates(
-    cluster_id: Callable[[], str], refuse: Callable[[roles.Peer, str], Awaitable[str]]
-) -> "Callable[[grpc.aio.ServicerContext[object, object], str], Awaitable[str | None]]":
+    cluster_id: Callable[[], str],
+    check_node: Callable[[Context, str], Awaitable[None]] | None = None,
+) -> Check:
     """Return an authorization check for an `Interceptor`.
 
-    `refuse(peer, method)` returns a reason to deny a peer with a valid certificate, such as a
-    removed node. It returns "" to allow the call. The check returns the peer's node id if the
-    method is one that workers may call.
+    `check_node` can deny a node that has a valid certificate. The check returns the peer's node id
+    if the method is one that workers may call.
     """
 
-    async def check(context: "grpc.aio.ServicerContext[object, object]", method: str) -> str | None:
+    async def check(context: Context, method: str) -> str | None:
         peer = peer_of(context)
         roles.authorize(peer, method, ALLOWED, cluster_id=cluster_id())
-        refused = await refuse(peer, method)
-        if refused:
-            raise AccessDenied(refused)
+        if peer.node_id and check_node is not None:
+            await check_node(context, method)
         return peer.node_id if Role.WORKER in ALLOWED[method] else None
 
     return check
-
-
-async def refuse_nobody(peer: roles.Peer, method: str) -> str:  # noqa: ARG001
-    """Accept every peer. The unix socket uses this, since its peers are local users."""
-    return ""

@@ -55,16 +55,15 @@ class ClusterMethods(ControlRequests):
     async def JoinTokens(
         self, request: api.JoinTokensRequest, caller: api.Caller
     ) -> api.JoinTokensResponse:
-        await self.manager.read(5.0)
-        if request.rotate_worker or request.rotate_manager:
+        def build() -> api.Transaction:
             root = self.require_cluster().root_certificate_pem
             worker = generate_token(root) if request.rotate_worker else ""
             manager = generate_token(root) if request.rotate_manager else ""
-            await self.commit(
-                caller,
-                request.request_id,
-                lambda: cluster.rotate_tokens(self.store, worker, manager, caller.who),
-            )
+            return cluster.rotate_tokens(self.store, worker, manager, caller.who)
+
+        await self.manager.read(5.0)
+        if request.rotate_worker or request.rotate_manager:
+            await self.commit(caller, request.request_id, build)
         secrets = self.require_cluster().secrets
         return api.JoinTokensResponse(
             worker=secrets.worker_token,

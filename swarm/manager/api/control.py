@@ -15,6 +15,7 @@ from swarm.manager.api.nodes import NodeMethods
 from swarm.manager.api.plans import PlanMethods
 from swarm.manager.api.problems import ProblemMethods
 from swarm.manager.api.registry import RegistryMethods
+from swarm.manager.api.roots import RootMethods
 from swarm.manager.api.secrets_configs import SecretConfigMethods
 from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.stacks import StackMethods
@@ -40,6 +41,7 @@ class ControlApi(
     PlanMethods,
     ProblemMethods,
     RegistryMethods,
+    RootMethods,
     SecretConfigMethods,
     ServiceMethods,
     StackMethods,

@@ -20,6 +20,7 @@ from swarm.manager.api.calls import CallStream
 from swarm.manager.core import requests
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
+from swarm.model.rejections import NO_LONGER_A_MANAGER
 
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
@@ -105,6 +106,8 @@ class Forwarding:
         except grpc.aio.AioRpcError as error:
             if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 raise Unavailable(error.details() or self.manager.no_leader_message()) from None
+            if error.details() == NO_LONGER_A_MANAGER:
+                raise Unavailable(NO_LONGER_A_MANAGER) from None
             raise
         finally:
             call.cancel()

@@ -76,11 +76,11 @@ async def read_request(context: "grpc.aio.ServicerContext[Any, Any]", method: st
 
 
 async def read_requests(
-    context: "grpc.aio.ServicerContext[Any, Any]", method: str
+    context: "grpc.aio.ServicerContext[Any, Any]", method: str, may_continue: Callable[[], bool]
 ) -> AsyncIterator[Any]:
-    """Receive and check each request of a stream.
+    """Receive and check each request of a stream, until its caller may no longer send any.
 
     gRPC's own iterator is a reference cycle, which keeps the last request after the call has ended.
     """
-    while (request := await context.read()) is not _EOF:
+    while (request := await context.read()) is not _EOF and may_continue():
         yield check_request(request, method)

@@ -38,6 +38,7 @@ _Handler = Callable[[Any, Context], Any]
 
 
 Check = Callable[[Context, str], Awaitable[str | None]]
+Begin = Callable[[Context, str], Callable[[], bool]]
 
 
 # Error messages are percent-encoded and sent in gRPC headers, which clients limit to 8 KiB.
@@ -48,11 +49,13 @@ _UNESCAPED = frozenset(range(0x20, 0x7F)) - {ord("%")}
 class Interceptor(grpc.aio.ServerInterceptor):
     """Runs `check(context, method)` before each call. A SecurityError denies the call.
 
-    If `check` returns a node's id, a unary call counts towards the limit of that node.
+    If `check` returns a node's id, a unary call counts towards the limit of that node. `begin`
+    runs once for an admitted call. The call ends when the function that it returns gives False.
     """
 
-    def __init__(self, check: Check) -> None:
+    def __init__(self, check: Check, begin: Begin = lambda _context, _method: lambda: True) -> None:
         self.check = check
+        self._begin = begin
         self._node_requests = CallLimit(REQUESTS_PER_NODE_MAX, WAITING_REQUESTS_PER_NODE_MAX)
         self._handlers: dict[str, Any] = {}
 
@@ -83,9 +86,9 @@ class Interceptor(grpc.aio.ServerInterceptor):
             or handler.stream_stream
         )
 
-        async def start(context: Context) -> Any:
+        async def start(context: Context, may_continue: Callable[[], bool]) -> Any:
             if handler.request_streaming:
-                return behaviour(read_requests(context, method), context)
+                return behaviour(read_requests(context, method, may_continue), context)
             request = await read_request(context, method)
             # A caller can hold its request back until it has been removed from the cluster.
             await self.check(context, method)
@@ -96,8 +99,11 @@ class Interceptor(grpc.aio.ServerInterceptor):
         async def answer_once(_: object, context: Context) -> Any:
             try:
                 node_id = await self.check(context, method)
+                may_continue = self._begin(context, method)
                 async with self._node_requests.admit_call(node_id) if node_id else nullcontext():
-                    return await (await start(context))
+                    answer = await (await start(context, may_continue))
+                _confirm_caller(may_continue)
+                return answer
             except Exception as error:
                 code, said = status_of(error, method)
             return await context.abort(code, _truncate_status(said))
@@ -105,8 +111,11 @@ class Interceptor(grpc.aio.ServerInterceptor):
         async def answer_stream(_: object, context: Context) -> AsyncIterator[Any]:
             try:
                 await self.check(context, method)
-                async for answer in await start(context):
+                may_continue = self._begin(context, method)
+                async for answer in await start(context, may_continue):
+                    _confirm_caller(may_continue)
                     yield answer
+                _confirm_caller(may_continue)
                 return
             except Exception as error:
                 code, said = status_of(error, method)
@@ -117,6 +126,12 @@ class Interceptor(grpc.aio.ServerInterceptor):
         if handler.response_streaming:
             return grpc.stream_stream_rpc_method_handler(answer_stream, parse, serialize)
         return grpc.stream_unary_rpc_method_handler(answer_once, parse, serialize)
+
+
+def _confirm_caller(may_continue: Callable[[], bool]) -> None:
+    # This is no denial, because a part of the call may have run. The next call gets the reason.
+    if not may_continue():
+        raise Unavailable("This node was demoted or removed from the cluster.")
 
 
 def _pass_bytes_through(serializer: Callable[[Any], bytes]) -> Callable[[Any], bytes]:

@@ -19,13 +19,14 @@ from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.dispatcher.sessions import manager_addresses
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, precondition
 from swarm.manager.core.validate import ErrorCode, FailedPrecondition, InvalidRequest, node
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
 from swarm.model.rate_limit import TokenBucket
+from swarm.model.roots import cross_certificates, trusted_roots
 from swarm.security.certificates import KeyPair, Role, issue_node_certificate, key_id_of_request
 from swarm.security.errors import AccessDenied
 from swarm.security.tokens import tokens_equal
@@ -124,20 +125,24 @@ class JoinApi(ControlRequests, JoinServicer):
             await self.commit(caller, "", lambda: self._join_transaction(request, node_id, role))
         elif known.role != role:
             raise _role_mismatch(known)
-        certificate = sign_node_request(cluster, request.csr_pem, node_id, role)
+        issued = renew_certificate(self.store, node_id, request.csr_pem)
         return api.JoinClusterResponse(
             node_id=node_id,
             cluster_id=cluster.id,
             role=role,
-            certificate_pem=certificate,
-            root_certificate_pem=cluster.root_certificate_pem,
+            certificate_pem=issued.certificate_pem,
+            root_certificate_pem=issued.root_certificate_pem,
+            former_roots_pem=issued.former_roots_pem,
             managers=manager_addresses(self.store),
         )
 
     def _join_transaction(
         self, request: api.JoinClusterRequest, node_id: str, role: api.NodeRole.ValueType
     ) -> api.Transaction:
-        return node.join(
+        # The token may be replaced before this commits, above all by `node rm --stolen`.
+        cluster = self.require_cluster()
+        _role_of_token(request.token, cluster)
+        transaction = node.join(
             self.store,
             node_id,
             role,
@@ -146,6 +151,8 @@ class JoinApi(ControlRequests, JoinServicer):
             request.address,
             time.time_ns(),
         )
+        transaction.preconditions.append(precondition(cluster))
+        return transaction
 
 
 class CertificatesApi(CertificatesServicer):
@@ -167,25 +174,24 @@ def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCert
     cluster = view.cluster()
     if found is None or cluster is None:
         raise InvalidRequest("This node was removed from the cluster.", ErrorCode.NOT_FOUND)
-    return api.RenewCertificateResponse(
-        role=found.role,
-        certificate_pem=sign_node_request(cluster, csr_pem, found.id, found.role),
-        root_certificate_pem=cluster.root_certificate_pem,
-    )
-
-
-def sign_node_request(
-    cluster: api.Cluster, csr_pem: bytes, node_id: str, role: api.NodeRole.ValueType
-) -> bytes:
-    """Sign a node's certificate request. Raise SecurityError if the request is invalid."""
-    return issue_node_certificate(
+    if key_id_of_request(csr_pem) != node_id:
+        raise AccessDenied("A node must keep its key. To get a new one, leave and join again.")
+    certificate_pem = issue_node_certificate(
         KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem),
         csr_pem,
         node_id=node_id,
         cluster_id=cluster.id,
-        role=Role.MANAGER if role == api.NODE_ROLE_MANAGER else Role.WORKER,
+        role=Role.MANAGER if found.role == api.NODE_ROLE_MANAGER else Role.WORKER,
         now=datetime.now(UTC),
         lifetime=timedelta(microseconds=cluster.spec.certificate_expiry_ns / 1e3),
+    )
+    return api.RenewCertificateResponse(
+        role=found.role,
+        certificate_pem=certificate_pem + cross_certificates(cluster),
+        root_certificate_pem=b"".join(trusted_roots(cluster)),
+        former_roots_pem=b"".join(
+            r.certificate_pem for r in cluster.former_roots if not r.is_trusted
+        ),
     )
 
 

@@ -11,7 +11,7 @@ from swarm.host.disk import NoSpaceError
 from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core.membership import admission
-from swarm.manager.core.store import Restoration, Store
+from swarm.manager.core.store import Restoration, Store, View
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.core.validate import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.errors import Unavailable
@@ -89,12 +89,13 @@ class RaftApi(RaftServicer):
 
     def _admit_sender(self, sender: "_Sender") -> None:
         """Record the sender's address. Raise InvalidRequest if the sender is rejected."""
-        refused = admission.peer_rejection(
-            self._manager.store, sender.raft_id, sender.node_id, sender.incarnation
-        )
-        if refused:
-            raise FailedPrecondition(refused)
+        sender.check(self._manager.store)
         self._manager.introduce_peer(sender.raft_id, sender.address)
+
+
+def check_sender(view: View, context: Context) -> None:
+    """Raise InvalidRequest if the caller's Raft id was removed, or belongs to another node."""
+    _Sender.from_context(context).check(view)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,3 +116,7 @@ class _Sender:
             incarnation=int(metadata.get(INCARNATION_METADATA, "0")),
             address=str(metadata.get(ADDRESS_METADATA, "")),
         )
+
+    def check(self, view: View) -> None:
+        if refused := admission.peer_rejection(view, self.raft_id, self.node_id, self.incarnation):
+            raise FailedPrecondition(refused)

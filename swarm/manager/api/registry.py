@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.validate import InvalidRequest, registry
+from swarm.model.roots import cross_certificates
 from swarm.security.certificates import KeyPair, issue_registry_certificate
 from swarm.security.errors import SecurityError
 
@@ -51,4 +52,6 @@ class RegistryMethods(ControlRequests):
             )
         except SecurityError as error:
             raise InvalidRequest(str(error)) from None
-        return api.CreateRegistryCertificateResponse(certificate_pem=certificate_pem)
+        return api.CreateRegistryCertificateResponse(
+            certificate_pem=certificate_pem + cross_certificates(cluster)
+        )

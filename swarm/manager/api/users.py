@@ -9,6 +9,7 @@ from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core import rights
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.validate import FailedPrecondition, InvalidRequest, resolve, users
+from swarm.model.roots import root_id_of
 from swarm.security.certificates import KeyPair, issue_user_certificate, key_id_of_request
 from swarm.security.errors import SecurityError
 
@@ -18,7 +19,7 @@ class UserMethods(ControlRequests):
     async def CreateUser(
         self, request: api.CreateUserRequest, caller: api.Caller
     ) -> api.CreateUserResponse:
-        token = _new_token(request.token, caller)
+        token = _new_token(self.require_cluster(), request.token, caller)
         key = await self.create_object(
             caller,
             request.request_id,
@@ -58,7 +59,7 @@ class UserMethods(ControlRequests):
     async def CreateToken(
         self, request: api.CreateTokenRequest, caller: api.Caller
     ) -> api.CreateTokenResponse:
-        token = _new_token(request.token, caller)
+        token = _new_token(self.require_cluster(), request.token, caller)
         key = resolve.find_object(self.store, api.User, request.reference).id
         await self.commit(
             caller, request.request_id, lambda: users.add_token(self.store, key, token)
@@ -104,9 +105,11 @@ class UserMethods(ControlRequests):
         )
 
 
-def _new_token(request: api.TokenRequest, caller: api.Caller) -> api.Token:
+def _new_token(cluster: api.Cluster, request: api.TokenRequest, caller: api.Caller) -> api.Token:
     try:
         key_id = key_id_of_request(request.csr_pem)
     except SecurityError as error:
         raise InvalidRequest(str(error)) from None
-    return users.new_token(key_id, request, time.time_ns(), caller.who)
+    token = users.new_token(key_id, request, time.time_ns(), caller.who)
+    token.root_id = root_id_of(cluster.root_certificate_pem)
+    return token

@@ -131,6 +131,8 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
         said = list(_describe_spec(old_spec, spec or api.ServiceSpec()))
     elif isinstance(new, api.User):
         said = list(_describe_user(old if isinstance(old, api.User) else api.User(), new))
+    elif isinstance(old, api.Cluster) and isinstance(new, api.Cluster):
+        said = list(_describe_keys(old.secrets, new.secrets)) if old.spec == new.spec else []
     else:
         said = ["created"] if old is None else []
     if not said and old is not None:
@@ -157,6 +159,11 @@ def _describe_user(old: api.User, new: api.User) -> Iterator[str]:
     before, after = ({token.id for token in user.tokens} for user in (old, new))
     yield from (f"token {key} created" for key in sorted(after - before))
     yield from (f"token {key} removed" for key in sorted(before - after))
+
+
+def _describe_keys(old: api.ClusterSecrets, new: api.ClusterSecrets) -> Iterator[str]:
+    if names := [name.removesuffix("_pem").replace("_", " ") for name in _changed_fields(old, new)]:
+        yield f"{', '.join(names)} replaced"
 
 
 def _as_changed(fields: list[str]) -> Iterator[str]:

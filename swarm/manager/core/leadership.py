@@ -125,6 +125,7 @@ class Leadership:
             node.description.data_path != new.data_path
             or node.description.conditions != new.conditions
             or node.description.volumes != new.volumes
+            or node.description.root_ids != new.root_ids
         )
 
     def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:

@@ -37,6 +37,7 @@ from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
 from swarm.manager.core.reverse_index import ReverseIndex
+from swarm.manager.core.root_rotation import end_rotation
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
@@ -529,10 +530,12 @@ class Reconciler:
         elif isinstance(row, api.Release):
             self._queue_released(view.get(api.Release, row.id) or row)
             return
-        else:
-            assert isinstance(row, api.ServiceRevision), "the reconciler writes no other rows"
+        elif isinstance(row, api.ServiceRevision):
             self._prune[row.service_id] = None
             return
+        else:
+            assert isinstance(row, api.Cluster), "the reconciler writes no other rows"
+            return  # Every pass tries to end a rotation.
         self._quarantine.check_mark(row)
 
     def _run_pass(self, view: View, now: float, now_ns: int, output: ReconcilerOutput) -> None:
@@ -559,6 +562,7 @@ class Reconciler:
         self._scheduler.write_reasons(draft)
         if self._autopilot:
             self._transfers.decide(ctx)
+            end_rotation(view, draft)
         for service_id in self._prune:
             with ctx.guard_service(service_id):
                 prune_releases(ctx, service_id)

@@ -67,7 +67,7 @@ def new_cluster(
     """Turn a store into the initial snapshot of a cluster with one member.
 
     `index` and `term` identify the last log entry. `node` is created if it is missing, and promoted
-    otherwise. The store must not be used afterwards. Raise NothingToRecover if it has no cluster.
+    otherwise. Don't change the store afterwards. Raise NothingToRecover if it has no cluster.
     """
     cluster = store.cluster()
     if cluster is None:

@@ -11,6 +11,7 @@ from swarm.model.docker.codec import from_json, to_json
 from swarm.model.docker.enum_names import AVAILABILITY, LOCAL_NODE_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, to_base64
 from swarm.model.networks import fill_settings, join_address_of
+from swarm.model.roots import is_rotating, root_by_id
 
 # Docker's clients send this listen address if the user gave none. We treat it as unset, so that
 # swarmd's own setting applies.
@@ -24,7 +25,7 @@ def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:
     return shown | {
         "Spec": cluster_spec_to_json(cluster.spec),
         "TLSInfo": tls_info or {},
-        "RootRotationInProgress": False,
+        "RootRotationInProgress": is_rotating(cluster),
         "DefaultAddrPool": list(network.address_pools),
         "SubnetSize": network.subnet_length,
         "DataPathPort": network.data_path_port,
@@ -106,8 +107,14 @@ def info_to_json(
     return shown
 
 
+def node_tls_info(node: api.Node, cluster: api.Cluster) -> Json:
+    """Return a node's own TLSInfo, or {} if its roots are unknown."""
+    pem_by_id = root_by_id(cluster)
+    return tls_info_to_json(b"".join(pem_by_id.get(key, b"") for key in node.description.root_ids))
+
+
 def tls_info_to_json(root_pem: bytes) -> Json:
-    """Return Docker's TLSInfo for a root certificate, or {} if there is none.
+    """Return Docker's TLSInfo for root certificates, of which the first is the issuer, or {}.
 
     Raise ValueError if `root_pem` is not a certificate.
     """

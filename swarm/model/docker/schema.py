@@ -155,6 +155,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         Field("heartbeat_tick", "Raft.HeartbeatTick"),
         Field("heartbeat_period_ns", "Dispatcher.HeartbeatPeriod", always=True),
         Field("certificate_expiry_ns", "CAConfig.NodeCertExpiry", always=True),
+        Field("force_rotate", "CAConfig.ForceRotate"),
         Field("auto_lock", "EncryptionConfig.AutoLockManagers", always=True),
     ),
     api.NodeDescription: (
@@ -201,6 +202,6 @@ UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
     api.SecretSpec: ("Driver",),
     api.ClusterSpec: (
         "CAConfig.ExternalCAs", "CAConfig.SigningCACert", "CAConfig.SigningCAKey",
-        "CAConfig.ForceRotate", "TaskDefaults.LogDriver",
+        "TaskDefaults.LogDriver",
     ),
 }  # fmt: skip

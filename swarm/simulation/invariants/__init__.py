@@ -31,6 +31,7 @@ from swarm.simulation.invariants.raft import RaftInvariants
 from swarm.simulation.invariants.rebalancing import MoveInvariants
 from swarm.simulation.invariants.refusals import RejectionInvariants
 from swarm.simulation.invariants.releases import ReleaseInvariants
+from swarm.simulation.invariants.roots import RootInvariants
 from swarm.simulation.invariants.schedules import ScheduleInvariants
 from swarm.simulation.invariants.states import States
 from swarm.simulation.invariants.tasks import StatusInvariants, TaskInvariants
@@ -61,6 +62,7 @@ class Invariants:
 
         self.volumes = VolumeInvariants(mirror, disk_of)
         self.transfers = TransferInvariants(self.volumes, disk_of)
+        self.roots = RootInvariants(cluster.machine_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
         self.access = AccessInvariants(mirror)
@@ -145,6 +147,7 @@ class Invariants:
             check.check_entry(changes)
         self.access.check_entry(changes)
         self.transfers.check_entry(changes)
+        self.roots.check_entry(changes)
         self.outages.check_entry(changes)
         self.moves.check_entry(changes)
         self.releases.check_entry(changes)
@@ -161,6 +164,7 @@ class Invariants:
         core = host.live_core
         store = core.store
         self.raft.on_turn(host, core, effects)
+        self.roots.on_turn(host.name, store, effects)
         check_entries(host.name, effects)
         self.log.compare_state(host, core)
         if store.applied_index == self.log.last_index:

@@ -316,10 +316,17 @@ class RoleChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class RootChanged:
-    """The cluster's root certificate has changed."""
+class RootsChanged:
+    """The cluster trusts other roots than this node, so its certificate must be renewed."""
 
-    root_certificate_pem: bytes
+    root_ids: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class TrustManagers:
+    """From now on, only these nodes may call the agent as managers and sign tickets."""
+
+    node_ids: frozenset[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -392,7 +399,8 @@ Effect = (
     | SessionUp
     | SessionDown
     | RoleChanged
-    | RootChanged
+    | RootsChanged
+    | TrustManagers
     | RestartAnnounced
     | AllStopped
     | Warn

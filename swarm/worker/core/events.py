@@ -37,7 +37,6 @@ class Loaded:
     rows: Sequence[Row]
     managers: Sequence[str]
     certificate_role: api.NodeRole.ValueType
-    root_certificate_pem: bytes
     description: api.NodeDescription
     address: str
     grpc_ports: Sequence[int] = ()
@@ -123,7 +122,6 @@ class CertificateRenewed:
     """The node's certificate was renewed, and the next session will use it."""
 
     role: api.NodeRole.ValueType
-    root_certificate_pem: bytes
 
 
 @dataclass(frozen=True, slots=True)

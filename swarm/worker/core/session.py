@@ -39,6 +39,8 @@ class SessionTimes:
     status_batch_s: float = 0.02  # The minimum interval between status reports.
     # The interval between attempts to renew the node's certificate after a role change.
     role_again_s: float = 10.0
+    # A user waits for a rotation, so a renewal for new roots is repeated sooner.
+    roots_again_s: float = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +105,8 @@ class Session:
         self._role: api.NodeRole.ValueType = api.NodeRole.NODE_ROLE_WORKER
         self._wanted_role: api.NodeRole.ValueType | None = None
         self._role_again_at = 0.0
-        self._root = b""
+        self._wanted_root_ids: Sequence[str] = ()
+        self._roots_again_at = 0.0
         self._given: tuple[str, ...] = ()
         self._known: tuple[str, ...] = ()
         self._untried: list[str] = []
@@ -140,7 +143,6 @@ class Session:
         self._description = loaded.description
         self._address = loaded.address
         self._role = loaded.certificate_role
-        self._root = loaded.root_certificate_pem
         self._given = tuple(loaded.managers)
         self._known = tuple(known)
         self._connect_at = now
@@ -158,8 +160,8 @@ class Session:
                     self._on_lost(reason, now, refused=refused)
             case events.ManagersGiven(addresses=addresses):
                 self._managers_given(addresses, now)
-            case events.CertificateRenewed(role=role, root_certificate_pem=root):
-                self._certificate_renewed(role, root, now)
+            case events.CertificateRenewed(role=role):
+                self._certificate_renewed(role, now)
             case events.Described(description=description):
                 self._on_described(description)
             case events.AnnounceRestart():
@@ -260,12 +262,13 @@ class Session:
         if self._session is None and not self._ended:
             self._connect_at = now
 
-    def _certificate_renewed(self, role: api.NodeRole.ValueType, root: bytes, now: float) -> None:
-        """Reconnect immediately so that the session uses the new certificate."""
+    def _certificate_renewed(self, role: api.NodeRole.ValueType, now: float) -> None:
+        """Reconnect immediately, unless the session works and the role is the same."""
+        # In a rotation all nodes renew together, and each new session costs a manager much work.
+        keeps_session = self.is_up and role == self._role
         self._role = role
-        self._root = root
         self._wanted_role = None
-        if self._ended:
+        if self._ended or keeps_session:
             return
         if self._session is not None:
             self._out.append(effects.Disconnect(self._session))
@@ -316,9 +319,15 @@ class Session:
         if self._is_restarting and info.node.status.state == api.NODE_STATE_RESTARTING:
             self._out.append(effects.RestartAnnounced())
         self._compare_role(info, now)
-        if info.root_certificate_pem and info.root_certificate_pem != self._root:
-            self._root = info.root_certificate_pem
-            self._out.append(effects.RootChanged(info.root_certificate_pem))
+        self._out.append(effects.TrustManagers(frozenset(info.manager_ids)))
+        if list(info.root_ids) != self._wanted_root_ids:
+            self._wanted_root_ids = list(info.root_ids)
+            self._report_roots(now)
+
+    def _report_roots(self, now: float) -> None:
+        self._roots_again_at = now + self._times.roots_again_s
+        if self._wanted_root_ids and self._wanted_root_ids != list(self._description.root_ids):
+            self._out.append(effects.RootsChanged(self._wanted_root_ids))
 
     def _compare_role(self, info: api.SessionInfo, now: float) -> None:
         if not info.HasField("node"):
@@ -374,6 +383,8 @@ class Session:
             self._out += self._send_message(api.AgentMessage(heartbeat=api.SessionHeartbeat()))
             if now >= self._role_again_at:
                 self._report_role(now)
+            if now >= self._roots_again_at:
+                self._report_roots(now)
         if self._outbox.has_unsent and now >= self._report_at:
             self._report_at = now + self._times.status_batch_s
             self._out += self.flush_statuses()

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,7 +34,7 @@ from swarm.model.reference import full_name, is_demo, parse, short_name
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import authorize, peer_from_auth_context
+from swarm.security.roles import Peer, authorize, peer_from_auth_context
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import limit_strangers, node_server_credentials
 from swarm.worker.contents import ContainerNode
@@ -88,8 +89,6 @@ _ALLOWED: Final = {
     "/swarm.api.v1.VolumePeer/Pipe": _NODES,
 }
 # Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
-# A former manager's certificate is accepted too. Checking a list of current managers wouldn't keep
-# it out, because it knows the root key and can sign a certificate for any node. See SECURITY.md.
 _OF_ANY_MANAGER: Final = frozenset(
     {"Prune", "Measure", "Examine", "List", "Remove", "Progress", *_CONTAINER_METHODS}
 )
@@ -137,6 +136,10 @@ class ImageServer:
         add_VolumeNodeServicer_to_server(servicer, self._server)
         add_VolumePeerServicer_to_server(servicer, self._server)
 
+    def trust_managers(self, node_ids: Collection[str]) -> None:
+        """Replace the list of managers, and end the calls of those that aren't on it."""
+        self._guard.trust_managers(node_ids)
+
     async def start(self, host: str) -> int:
         """Listen on a free port and return it, or raise RuntimeFailed if `host` isn't local."""
         try:
@@ -159,7 +162,26 @@ class _Guard:
     def __init__(self, cluster_id: str, bundle: Callable[[], NodeBundle]) -> None:
         self._cluster_id = cluster_id
         self._bundle = bundle
-        self._tickets = TicketCheck(cluster_id, lambda: bundle().root_pem)
+        self._tickets = TicketCheck(cluster_id, self._is_manager)
+        self._manager_ids: Collection[str] = ()
+        self._manager_id_by_call: dict[asyncio.Task[Any], str] = {}
+
+    def trust_managers(self, node_ids: Collection[str]) -> None:
+        self._manager_ids = node_ids
+        for call, node_id in self._manager_id_by_call.items():
+            if not self._is_manager(node_id):
+                call.cancel()
+
+    def _is_manager(self, key_id: str) -> bool:
+        # This node's own manager may call before the agent has a session.
+        return key_id in self._manager_ids or key_id == self._bundle().identity.key_id
+
+    def _identify_caller(self, context: Context) -> Peer:
+        """Return the caller, as a worker if its certificate wrongly says that it is a manager."""
+        caller = peer_from_auth_context(context.auth_context())
+        if caller.role is Role.MANAGER and not self._is_manager(caller.key_id):
+            return replace(caller, role=Role.WORKER)
+        return caller
 
     def read_ticket(self, context: Context) -> api.Ticket:
         """Return the caller's ticket, or raise AccessDenied if it isn't valid."""
@@ -168,10 +190,12 @@ class _Guard:
         return self._tickets.check(shown if isinstance(shown, bytes) else b"", node_id)
 
     @asynccontextmanager
-    async def __call__(self, context: Context, service: str, name: str) -> AsyncGenerator[None]:
-        """Authorize the caller, and convert errors in the block to gRPC status codes."""
+    async def __call__(self, context: Context, service: str, name: str) -> AsyncGenerator[Peer]:
+        """Authorize and yield the caller. Convert errors in the block to gRPC status codes."""
+        call = asyncio.current_task()
+        assert call is not None
         try:
-            caller = peer_from_auth_context(context.auth_context())
+            caller = self._identify_caller(context)
             method = f"/swarm.api.v1.{service}/{name}"
             authorize(caller, method, _ALLOWED, cluster_id=self._cluster_id)
             if service == "ImagePeer":
@@ -180,7 +204,9 @@ class _Guard:
                 pass  # The node's steps say who may open a pipe.
             elif name not in _OF_ANY_MANAGER and caller.node_id != self._bundle().identity.node_id:
                 raise AccessDenied(f"{caller.who} is not the manager on this node")
-            yield
+            if caller.role is Role.MANAGER and service != "ImagePeer":
+                self._manager_id_by_call[call] = caller.key_id
+            yield caller
         except AccessDenied as error:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except SecurityError as error:
@@ -193,6 +219,8 @@ class _Guard:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         except OSError as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, error.strerror or str(error))
+        finally:
+            self._manager_id_by_call.pop(call, None)
 
 
 def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:

@@ -10,7 +10,6 @@ from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer
 from swarm.host.disk import FatalDiskError
 from swarm.host.uninterrupted import uninterrupted
-from swarm.security.roles import peer_from_auth_context
 from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
@@ -71,8 +70,7 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     async def Pipe(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.PipeRequest], context: Context
     ) -> None:
-        async with self._guard(context, "VolumePeer", "Pipe"):
-            caller = peer_from_auth_context(context.auth_context())
+        async with self._guard(context, "VolumePeer", "Pipe") as caller:
             await self._steps.receiver.serve_pipe(caller, context)
 
 

@@ -43,9 +43,6 @@ DOCKER_PY_SWARM = Suite(
         f"{SERVICE_TEST}_create_service_with_generic_resources": (
             "A service asks for a number of resources, and can't ask for one by name."
         ),
-        "api_swarm_test.py::SwarmTest::test_init_swarm_with_ca_config": (
-            "The root certificate can't be rotated, so ForceRotate is refused."
-        ),
     },
 )
 NETWORK_TEST = "api_network_test.py::TestNetworks::test"

@@ -23,8 +23,8 @@ from swarm.security.certificates import (
     issue_node_certificate,
     key_id_of_request,
 )
-from swarm.security.node_keys import NodeBundle
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.support.image_node import a_node_bundle
 from tests.support.machines import Machines
 from tests.support.needs import needs
 from tests.support.paths import ROOT
@@ -34,6 +34,7 @@ pytestmark = needs("root", "ip")
 
 CLUSTER = "animagecluster"
 MEGABYTES = 100
+MANAGER_ID, MANAGER = a_node_bundle(create_root(CLUSTER, now=datetime.now(UTC)), Role.MANAGER)
 
 
 class Node:
@@ -53,7 +54,8 @@ class Node:
         )  # fmt: skip
         self.tell(
             folder="/var/lib/swarm/images", node_id=self.id, cluster_id=CLUSTER,
-            host=host.address, archive=archive, lies=lies, key=request.key_pem.decode(),
+            host=host.address, archive=archive, lies=lies, manager_id=MANAGER_ID,
+            key=request.key_pem.decode(),
             certificate=certificate.decode(), root=root.certificate_pem.decode(),
         )  # fmt: skip
         said = self.hear()
@@ -93,7 +95,6 @@ def six() -> Iterator[dict[str, Any]]:
 
 def test_source_sends_about_one_copy_despite_bad_peers(six: dict[str, Any], tmp_path: Path) -> None:
     root = create_root(CLUSTER, now=datetime.now(UTC))
-    manager = a_manager(root)
     archive = tmp_path / "image.tar"
     big = Entry("big", os.urandom(MEGABYTES << 20))
     write_archive(archive, "big:1", [big], {})
@@ -107,7 +108,7 @@ def test_source_sends_about_one_copy_despite_bad_peers(six: dict[str, Any], tmp_
         before = nodes[0].sent_bytes()
         for node in nodes[1:]:
             peers = [(peer.id, peer.address) for peer in nodes if peer is not node]
-            ticket = tickets.issue_ticket(manager, node.id, now=datetime.now(UTC)).hex()
+            ticket = tickets.issue_ticket(MANAGER, node.id, now=datetime.now(UTC)).hex()
             node.tell(image=nodes[0].image, peers=peers, ticket=ticket)
         victim, *survivors = nodes[1:]
         assert victim.hear()["event"] == "half"
@@ -122,15 +123,6 @@ def test_source_sends_about_one_copy_despite_bad_peers(six: dict[str, Any], tmp_
     finally:
         for node in nodes:
             node.close()
-
-
-def a_manager(root: KeyPair) -> NodeBundle:
-    request = create_request()
-    certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=key_id_of_request(request.csr_pem), cluster_id=CLUSTER,
-        role=Role.MANAGER, now=datetime.now(UTC),
-    )  # fmt: skip
-    return NodeBundle(request.key_pem, certificate, root.certificate_pem)
 
 
 def _end(node: Node) -> dict[str, str]:

@@ -117,6 +117,9 @@ class StepNodes:
     ) -> StepNode:
         node = StepNode(self._folder / name, self._root, role, dockerd)
         self._nodes.append(node)
+        manager_ids = [one.id for one in self._nodes if one.bundle.identity.role is Role.MANAGER]
+        for one in self._nodes:
+            one.images.server.trust_managers(manager_ids)
         node.address.address = f"127.0.0.1:{await node.images.server.start('127.0.0.1')}"
         return node
 

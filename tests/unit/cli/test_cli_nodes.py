@@ -147,7 +147,7 @@ def test_init(manager, swarmctl, words) -> None:
             1,
             'invalid availability "foo", only active, pause and drain are supported',
         ),
-        (("swarm", "ca", "--rotate"), 125, "--rotate is not supported yet"),
+        (("swarm", "ca", "--ca-key"), 125, "--ca-key is not supported yet"),
         (("plugin", "ls"), 125, "'swarmctl plugin' is not supported yet"),
         (("run", "-it", "alpine"), 1, "the input device is not a TTY"),
         (

@@ -51,8 +51,8 @@ def test_caller_without_credentials_is_rejected(context: dict[str, list[bytes]])
 
 
 def test_roles_are_checked_at_every_method() -> None:
-    manager = Peer(Role.MANAGER, "n1", "c1", "node n1")
-    worker = Peer(Role.WORKER, "n2", "c1", "node n2")
+    manager = Peer(Role.MANAGER, "n1", "c1", "node n1", "n1")
+    worker = Peer(Role.WORKER, "n2", "c1", "node n2", "n2")
     authorize(manager, "/swarm.api.v1.Raft/Stream", ALLOWED)
     authorize(local_peer(), "/swarm.api.v1.Control/ListNodes", ALLOWED)
     with pytest.raises(AccessDenied, match="a worker is not allowed to call"):
@@ -62,7 +62,7 @@ def test_roles_are_checked_at_every_method() -> None:
 
 
 def test_certificate_of_another_cluster_is_rejected() -> None:
-    manager = Peer(Role.MANAGER, "n1", "c2", "node n1")
+    manager = Peer(Role.MANAGER, "n1", "c2", "node n1", "n1")
     with pytest.raises(AccessDenied, match="node n1 belongs to cluster c2, but this is c1"):
         authorize(manager, "/swarm.api.v1.Raft/Stream", ALLOWED, cluster_id="c1")
     authorize(local_peer(), "/swarm.api.v1.Control/ListNodes", ALLOWED, cluster_id="c1")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -10,7 +11,6 @@ from swarm.security.certificates import (
     KeyPair,
     Role,
     create_request,
-    create_root,
     issue_node_certificate,
     key_id_of_request,
 )
@@ -30,12 +30,8 @@ def a_node(root: KeyPair, role: Role, cluster: str = "c1") -> NodeBundle:
     return NodeBundle(request.key_pem, certificate, root.certificate_pem)
 
 
-@pytest.fixture
-def check(root: KeyPair) -> TicketCheck:
-    return TicketCheck("c1", lambda: root.certificate_pem)
-
-
-def test_member_ticket_is_valid_for_ten_minutes(root: KeyPair, check: TicketCheck) -> None:
+def test_member_ticket_is_valid_for_ten_minutes(root: KeyPair) -> None:
+    check = TicketCheck("c1", lambda _: True)
     ticket = issue_ticket(a_node(root, Role.MANAGER), "n1", now=NOW)
     for _ in range(2):
         check.check(ticket, "n1", now=NOW)
@@ -46,13 +42,15 @@ def test_member_ticket_is_valid_for_ten_minutes(root: KeyPair, check: TicketChec
             check.check(ticket, "n2", now=NOW)
 
 
-def test_only_managers_of_this_cluster_issue_tickets(root: KeyPair, check: TicketCheck) -> None:
-    stranger = create_root("c1", now=NOW)
-    good = issue_ticket(a_node(root, Role.MANAGER), "n1", now=NOW)
+def test_only_current_managers_issue_tickets(root: KeyPair) -> None:
+    manager, foreign = a_node(root, Role.MANAGER), a_node(root, Role.MANAGER, "c2")
+    manager_ids = {manager.identity.key_id, foreign.identity.key_id}
+    check = TicketCheck("c1", manager_ids.__contains__)
+    good = issue_ticket(manager, "n1", now=NOW)
     for signed in (
-        issue_ticket(a_node(root, Role.WORKER), "n1", now=NOW),
-        issue_ticket(a_node(stranger, Role.MANAGER), "n1", now=NOW),
-        issue_ticket(a_node(root, Role.MANAGER, "c2"), "n1", now=NOW),
+        issue_ticket(a_node(root, Role.MANAGER), "n1", now=NOW),
+        issue_ticket(replace(manager, key_pem=create_request().key_pem), "n1", now=NOW),
+        issue_ticket(foreign, "n1", now=NOW),
         good.replace(b"n1", b"n2"),
         good[:-5],
         b"",
@@ -61,3 +59,7 @@ def test_only_managers_of_this_cluster_issue_tickets(root: KeyPair, check: Ticke
         for node_id in ("n1", "n2"):
             with pytest.raises(AccessDenied):
                 check.check(signed, node_id, now=NOW)
+    check.check(good, "n1", now=NOW)
+    manager_ids.clear()
+    with pytest.raises(AccessDenied, match="current manager"):
+        check.check(good, "n1", now=NOW)

@@ -219,7 +219,7 @@ async def test_a_joiner_pins_the_root_by_its_token(root: certificates.KeyPair) -
         target = f"127.0.0.1:{port}"
         shown = await _presented(port)
         fetched = await ask(tls.unverified_channel(target, shown))
-        tls.pin_root(fetched, token, shown, now=NOW)
+        tokens.check_root(fetched, token)
         assert await ask(tls.join_channel(target, fetched)) == root.certificate_pem
     assert all(isinstance(caller, SecurityError) for caller in service.callers)
 
@@ -231,10 +231,10 @@ async def test_man_in_the_middle_is_detected(root: certificates.KeyPair) -> None
     worker = bundle(root, "w1", Role.WORKER)
     token = tokens.parse_token(tokens.generate_token(root.certificate_pem))
     with pytest.raises(SecurityError, match="The join token doesn't belong to this cluster"):
-        tls.pin_root(theirs.certificate_pem, token, middle.certificate_pem, now=NOW)
+        tokens.check_root(theirs.certificate_pem, token)
     for shown in (middle.certificate_pem, worker.certificate_pem):
         with pytest.raises(SecurityError, match="doesn't belong to this cluster"):
-            tls.pin_root(root.certificate_pem, token, shown, now=NOW)
+            certificates.verify_chain(shown, root.certificate_pem, now=NOW, name=Role.MANAGER)
     service = Service(root.certificate_pem)
     async with serving(service, tls.join_server_credentials(lambda: middle)) as port:
         await refused(ask(tls.join_channel(f"127.0.0.1:{port}", root.certificate_pem)))

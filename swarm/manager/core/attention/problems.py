@@ -9,6 +9,7 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.orchestrator.depends_on import unmet_dependencies, waited_for
+from swarm.manager.core.root_rotation import find_awaited
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
@@ -21,6 +22,7 @@ from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero
+from swarm.model.roots import is_rotating
 from swarm.model.schedules import (
     describe_failed_run,
     describe_left_out,
@@ -70,9 +72,8 @@ def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[a
 
 
 def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
-    return _about(
-        "cluster", "", "cluster", [*_examine_quorum(view), *_examine_tokens(view, now_ns)]
-    )
+    found = [*_examine_quorum(view), *_examine_rotation(view), *_examine_tokens(view, now_ns)]
+    return _about("cluster", "", "cluster", found)
 
 
 def problems_of_transfers(view: View, volume: str, now_ns: int) -> list[api.Problem]:
@@ -180,6 +181,18 @@ def _examine_quorum(view: View) -> Iterator[api.Problem]:
             f"fails, nothing can be changed and no task is replaced. {remedy}"
         )
         yield _warning("quorum", text, NODE_PATIENCE_NS)
+
+
+def _examine_rotation(view: View) -> Iterator[api.Problem]:
+    cluster = view.cluster()
+    if cluster is None or not is_rotating(cluster):
+        return
+    if names := sorted(map(hostname_of, find_awaited(view, cluster))):
+        text = (
+            f"Nodes still trust the old root, because {join_names(names)} has no new certificate. "
+            "Start that node, or demote and remove it"
+        )
+        yield _warning("rotation", text, NODE_PATIENCE_NS)
 
 
 def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:

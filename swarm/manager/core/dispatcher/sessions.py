@@ -21,11 +21,13 @@ from swarm.manager.core.dispatcher.subscriptions import Subscriptions
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
+from swarm.manager.core.root_rotation import manager_ids
 from swarm.manager.core.store import RowKey, StoreChange, View
 from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.manager.core.volumes.records import active_on_node
 from swarm.model.limits import TASKS_PER_NODE_MAX
+from swarm.model.roots import trusted_root_ids, trusted_roots
 from swarm.model.tasks import is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
@@ -389,7 +391,8 @@ class Sessions:
             heartbeat_period_ns=cluster.spec.heartbeat_period_ns or DEFAULT_PERIOD_NS,
             managers=self._managers,
             node=node,
-            root_certificate_pem=cluster.root_certificate_pem,
+            root_ids=trusted_root_ids(cluster),
+            manager_ids=manager_ids(view),
         )
 
     def _new_duties(
@@ -517,11 +520,11 @@ def _incarnation_of(view: View) -> int:
 
 
 def _affects_session_info(old: object, new: object) -> bool:
-    """Return True if the cluster's root certificate or heartbeat period has changed."""
+    """Return True if the cluster's trusted roots or its heartbeat period have changed."""
     if not isinstance(old, api.Cluster) or not isinstance(new, api.Cluster):
         return True
     return (
-        old.root_certificate_pem != new.root_certificate_pem
+        trusted_roots(old) != trusted_roots(new)
         or old.spec.heartbeat_period_ns != new.spec.heartbeat_period_ns
     )
 

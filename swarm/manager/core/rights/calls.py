@@ -58,6 +58,7 @@ _METHODS_BY_ROLE = {
     """,
     api.USER_ROLE_ADMIN: """
         UpdateCluster JoinTokens UnlockKey Backup UpdateNode RemoveNode Drill
+        RotateRoot RemoveStolenNode
         CreateUser GetUser ListUsers UpdateUser RemoveUser CreateToken RemoveToken
         CreateChannel GetChannel ListChannels RemoveChannel TestChannel
         CreateBackupTarget ListBackupTargets RemoveBackupTarget

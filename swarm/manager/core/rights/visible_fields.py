@@ -47,7 +47,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.ClusterSpec, api.NetworkSettings, api.NodeSpec, api.NodeStatus, api.EngineDescription,
     api.NodeImages, api.NodeVolume, api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
     api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.DiskItem, api.ImageBlob,
-    api.KeptFolder, api.TransferProgress,
+    api.KeptFolder, api.TransferProgress, api.FormerRoot,
     # The handlers of these answers return only what concerns the caller.
     api.GetCallerResponse, api.AuditResponse,
     # `check_call` has made sure that these parts are about the caller's own objects.
@@ -93,11 +93,11 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.TransferView: "transfer hostname to_hostname services progress",
     api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",
     api.ClusterView: "cluster managers nodes leader_node_id",
-    api.Cluster: "id meta spec root_certificate_pem incarnation feature_level network",
+    api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network",
     api.NodeView: "node manager volumes_to_move",
     api.Node: "id meta spec description status role certificate_pem number",
     api.NodeDescription: "hostname platform resources engine images volumes data_path port_faults "
-    "routes conditions",
+    "routes conditions root_ids",
     api.NodeUse: "node resources",
     api.ExplainResponse: "index name running wanted waiting failing placed node note problems",
     api.WaitingTasks: "service_id service_name tasks slots",

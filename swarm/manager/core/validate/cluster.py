@@ -83,7 +83,7 @@ def update(
     `version` is the version that the caller read, or 0 to skip the conflict check. `unlock_key` is
     used if this update turns autolock on. Raise InvalidRequest for a conflict or an invalid spec.
     """
-    cluster = _require_cluster(view)
+    cluster = require_cluster(view)
     if version and not cluster.meta.spec_version <= version <= cluster.meta.version:
         raise out_of_sequence("the cluster")
     changed = copy_with(cluster)
@@ -95,7 +95,7 @@ def update(
 
 def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transaction:
     """Build a transaction that sets new join tokens. An empty string keeps the current token."""
-    cluster = _require_cluster(view)
+    cluster = require_cluster(view)
     changed = copy_with(cluster)
     if worker:
         changed.secrets.worker_token = worker
@@ -109,7 +109,7 @@ def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
 
     Offline managers stay locked with the old key. Raise InvalidRequest if autolock is off.
     """
-    cluster = _require_cluster(view)
+    cluster = require_cluster(view)
     if not cluster.spec.auto_lock:
         raise FailedPrecondition(
             "No unlock key is set. Set one with `swarmctl swarm update --autolock`."
@@ -119,7 +119,7 @@ def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
     return objects.replace(changed, who)
 
 
-def _require_cluster(view: View) -> api.Cluster:
+def require_cluster(view: View) -> api.Cluster:
     cluster = view.cluster()
     if cluster is None:
         raise FailedPrecondition("this node is not in a cluster yet")

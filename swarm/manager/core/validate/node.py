@@ -139,17 +139,24 @@ def remove(
             "leave` on it first, or use --force."
         )
     version = 0 if force else node.meta.version
-    data = [row for row in records.active_on_node(view, node_id) if _is_irreplaceable(view, row)]
-    if data and not abandon_volumes:
+    if not abandon_volumes and (data := _find_data(view, node_id)):
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "
             f"{volume_choices.describe_all(view, data)}. If the machine will join again, remove "
             "the node afterwards. To give up the data, run `swarmctl node rm --abandon-volumes "
             f"{records.unique_name(view, node)}`."
         )
-    changes = [replacement_of(copy_with(record, abandoned=True)) for record in data]
-    changes.append(deletion_of(api.TABLE_NODE, node_id, version))
+    changes = [*abandon_data(view, node_id), deletion_of(api.TABLE_NODE, node_id, version)]
     return api.Transaction(who=who, changes=changes)
+
+
+def abandon_data(view: View, node_id: str) -> list[api.Change]:
+    """Return the changes that let services start without the node's data."""
+    return [replacement_of(copy_with(row, abandoned=True)) for row in _find_data(view, node_id)]
+
+
+def _find_data(view: View, node_id: str) -> list[api.VolumeRecord]:
+    return [row for row in records.active_on_node(view, node_id) if _is_irreplaceable(view, row)]
 
 
 def _is_irreplaceable(view: View, record: api.VolumeRecord) -> bool:

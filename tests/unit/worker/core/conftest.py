@@ -94,7 +94,6 @@ class World:
                 rows=rows,
                 managers=self.managers,
                 certificate_role=api.NODE_ROLE_WORKER,
-                root_certificate_pem=b"root",
                 description=api.NodeDescription(
                     hostname="host1", volumes=self.volumes.values(), data_path=self.data_path
                 ),

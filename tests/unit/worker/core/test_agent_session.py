@@ -147,7 +147,7 @@ def test_role_change_is_reported_once(world):
     for _ in range(3):
         world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
     assert world.of(effects.RoleChanged) == [effects.RoleChanged(api.NODE_ROLE_MANAGER)]
-    world.give(events.CertificateRenewed(api.NODE_ROLE_MANAGER, b"root"))
+    world.give(events.CertificateRenewed(api.NODE_ROLE_MANAGER))
     world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
     assert len(world.of(effects.RoleChanged)) == 1
     world.settle()
@@ -155,18 +155,26 @@ def test_role_change_is_reported_once(world):
     assert world.of(effects.RoleChanged)[-1] == effects.RoleChanged(api.NODE_ROLE_WORKER)
 
 
-def test_renewed_certificate_reconnects_immediately(world):
+def test_renewal_reconnects_only_for_another_role(world):
     session = world.manager.session
-    world.give(events.CertificateRenewed(api.NODE_ROLE_WORKER, b"root"))
+    world.give(events.CertificateRenewed(api.NODE_ROLE_WORKER))
+    assert effects.Disconnect(session) not in world.done
+    world.give(events.CertificateRenewed(api.NODE_ROLE_MANAGER))
     assert effects.Disconnect(session) in world.done
     world.settle()
     assert world.manager.session == session + 1
 
 
-def test_new_root_certificate_is_reported_once(world):
-    world.send_info(root_certificate_pem=b"new root")
-    world.send_info(root_certificate_pem=b"new root")
-    assert world.of(effects.RootChanged) == [effects.RootChanged(b"new root")]
+def test_other_roots_are_reported_until_the_node_has_them(world):
+    for _ in range(2):
+        world.send_info(root_ids=["new", "old"], manager_ids=["m1"])
+    assert world.of(effects.RootsChanged) == [effects.RootsChanged(["new", "old"])]
+    assert world.of(effects.TrustManagers)[-1].node_ids == {"m1"}
+    world.pass_time(5)
+    assert len(world.of(effects.RootsChanged)) == 2
+    world.give(events.Described(api.NodeDescription(root_ids=["new", "old"])))
+    world.pass_time(10)
+    assert len(world.of(effects.RootsChanged)) == 2
 
 
 def test_managers_are_remembered(world):

@@ -88,7 +88,7 @@ class Peers:
         root = create_root("cluster", now=datetime.now(UTC))
         self.peer_id, self._peer_bundle = a_node_bundle(root)
         self.node_id, self._bundle = a_node_bundle(root)
-        _, manager = a_node_bundle(root, Role.MANAGER)
+        self._manager_id, manager = a_node_bundle(root, Role.MANAGER)
         self.ticket = tickets.issue_ticket(manager, self.node_id, now=datetime.now(UTC))
         self.theirs = ImageStore(Layout(folder / "theirs"))
         self.ours = ImageStore(Layout(folder / "ours"))
@@ -117,6 +117,7 @@ class Peers:
         bundle = self._peer_bundle
         fetcher = ImageFetcher(self.theirs, self.peer_id, self._find, self._unasked)
         self._server = ImageServer(self.theirs, fetcher, FakeRuntime(), "cluster", lambda: bundle)
+        self._server.trust_managers([self._manager_id])
         self._address = f"127.0.0.1:{await self._server.start('127.0.0.1')}"
         self.fetcher = ImageFetcher(
             self.ours, self.node_id, self._find, lambda a, n: node_channel(a, n, self._bundle)

@@ -7,6 +7,7 @@ from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S, Sessions
 from swarm.manager.core.store import Draft, Store
 from swarm.model.limits import TASKS_PER_NODE_MAX
+from swarm.model.roots import root_id_of
 
 
 class Manager:
@@ -127,7 +128,7 @@ def test_new_session_gets_info_then_all_assignments(manager):
     assert list(messages) == ["info", "assignments"]
     info = messages["info"]
     assert (info.session_id, info.heartbeat_period_ns, info.node.id) == ("s", 1_000_000_000, "a")
-    assert info.root_certificate_pem == b"root"
+    assert info.root_ids == [root_id_of(b"root")]
     assignments = messages["assignments"]
     assert assignments.complete
     assert (assignments.incarnation, assignments.store_version) == (3, manager.store.store_version)
@@ -207,7 +208,7 @@ def test_session_info_is_resent_when_it_changes(opened):
     opened.change(opened.store.node("b"), role=api.NODE_ROLE_MANAGER)
     assert opened.later() == {}, "another node's row is none of its business"
     opened.change(opened.store.cluster(), root_certificate_pem=b"root2")
-    assert opened.later()["info"].root_certificate_pem == b"root2"
+    assert opened.later()["info"].root_ids == [root_id_of(b"root2")]
     cluster = api.Cluster()
     cluster.CopyFrom(opened.store.cluster())
     cluster.spec.CopyFrom(api.ClusterSpec(heartbeat_period_ns=7))

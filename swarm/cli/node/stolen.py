@@ -1,0 +1,86 @@
+"""`swarmctl node rm --stolen`: removes a machine, and says what the user must still change."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from swarm import api
+from swarm.cli.cluster.ca import wait_for_rotation
+from swarm.cli.cluster.group import print_unlock_key
+from swarm.client import Client
+from swarm.client.operations.roots import remove_stolen_node
+from swarm.model.units import blank_unprintable
+
+# Maps each field of Exposure to its heading.
+_HEADINGS = {
+    "secrets": "Change these secrets",
+    "configs": "Change any passwords and keys in these configs",
+    "environments": "Change any passwords in the variables of these services",
+    "registry_logins": "Change the registry passwords of these services",
+    "channels": "Revoke the URLs of these notification channels",
+    "backup_passwords": "Replace these backup targets, with a new location and password",
+    "s3_keys": "Revoke the S3 keys of these backup targets",
+    "repositories": "The node had keys that read and delete the backups in these repositories",
+    "volumes": "These volumes were on the node. Restore them with `swarmctl volume restore --lost`",
+    "tokens": "Replace these tokens. The thief can pose as a manager to those who use them",
+}
+# `swarm.gateways.certificates` stores each HTTPS certificate and its key in such a config.
+_CERTIFICATE_PREFIX = "certificates."
+
+
+def remove_stolen(
+    client: Client, references: Sequence[str], *, force: bool, abandon_volumes: bool
+) -> None:
+    """Remove the nodes. Print the lists before waiting, which a manager that is down prolongs."""
+    knew_keys = False
+    for reference in references:
+        key = client.nodes.get(reference).node.id if reference == "self" else reference
+        request = api.RemoveStolenNodeRequest(
+            reference=key, force=force, abandon_volumes=abandon_volumes
+        )
+        answer = remove_stolen_node(client, request)
+        click.echo("\n\n".join(describe_removal(answer)))
+        knew_keys |= answer.removed.was_manager
+    if not knew_keys:
+        return
+    if unlock_key := client.cluster.unlock_key():
+        click.echo("\nThe unlock key is replaced. Managers that are down still need the old one.")
+        print_unlock_key(unlock_key)
+    wait_for_rotation(client)
+    click.echo(
+        "\nThe rotation of the root has ended. Make a new backup with `swarmctl cluster backup`, "
+        "and delete the older ones. They would bring back the stolen keys."
+    )
+
+
+def describe_removal(answer: api.RemoveStolenNodeResponse) -> list[str]:
+    """Return the paragraphs that say what was done, and what the node could read."""
+    name = blank_unprintable(answer.removed.hostname)
+    if answer.removed.was_manager:
+        summary = (
+            f"Removed {name}, and replaced the root and the join tokens. It was a manager, so it "
+            "knew all that the cluster stored."
+        )
+    else:
+        summary = (
+            f"Removed {name}, and replaced the join tokens. These lists cover the tasks that it "
+            "has in the task history."
+        )
+    paragraphs = [summary]
+    for field, heading in _HEADINGS.items():
+        if names := getattr(answer.exposure, field):
+            paragraphs.append("\n  ".join([f"{heading}:", *map(blank_unprintable, names)]))
+    if answer.exposure.secrets and any(
+        config.startswith(_CERTIFICATE_PREFIX) for config in answer.exposure.configs
+    ):
+        paragraphs.append(
+            f"The configs {_CERTIFICATE_PREFIX}* hold the keys of your HTTPS certificates. Change "
+            "the secret certificates-key to order new ones, and revoke the old ones."
+        )
+    paragraphs.append(
+        "Revoke any tokens that were saved on the machine. Check that `swarmctl node ls` and "
+        "`swarmctl user ls` show nobody that the thief has added."
+    )
+    return paragraphs

@@ -1,0 +1,76 @@
+"""Control API methods that replace the cluster's root (decision 65)."""
+
+import time
+from datetime import UTC, datetime
+
+from swarm import api
+from swarm.manager.api.interceptor import Context
+from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
+from swarm.manager.core import root_rotation
+from swarm.manager.core.store import View
+from swarm.manager.core.validate import stolen
+from swarm.model import roots
+from swarm.security.certificates import KeyPair, create_root, cross_sign
+from swarm.security.key_lock import generate_unlock_key
+from swarm.security.tokens import generate_token
+
+
+class RootMethods(ControlRequests):
+    @on_leader
+    async def RotateRoot(
+        self, request: api.RotateRootRequest, caller: api.Caller
+    ) -> api.RotateRootResponse:
+        def build() -> api.Transaction:
+            return root_rotation.begin_rotation(
+                self.store, _create_next_root, caller.who, time.time_ns(), force=request.force
+            )
+
+        await self.commit(caller, request.request_id, build)
+        return api.RotateRootResponse()
+
+    @on_leader
+    async def RemoveStolenNode(
+        self, request: api.RemoveStolenNodeRequest, caller: api.Caller
+    ) -> api.RemoveStolenNodeResponse:
+        def build() -> api.Transaction:
+            reachable = self.manager.reachable_members() or frozenset[int]()
+            keys = stolen.NewKeys(_create_next_root, generate_token, generate_unlock_key())
+            return stolen.next_step(
+                self.store, request, reachable, keys, caller.who, time.time_ns()
+            )
+
+        await self.manager.read(READ_TIMEOUT_S)
+        node_id = request.reference = stolen.find_node_id(self.store, request.reference)
+        if self.store.node(node_id) is not None and not root_rotation.is_leaving(
+            self.store, node_id
+        ):
+            await self.commit(caller, request.request_id, build)
+        record = stolen.find_record(self.store, node_id)
+        exposure = record and stolen.find_exposure(self.store, record, time.time_ns())
+        return api.RemoveStolenNodeResponse(node_id=node_id, removed=record, exposure=exposure)
+
+
+def _create_next_root(cluster: api.Cluster) -> root_rotation.NewRoot:
+    now = datetime.now(UTC)
+    old = KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem)
+    new = create_root(cluster.id, now=now)
+    return root_rotation.NewRoot(
+        certificate_pem=new.certificate_pem,
+        cross_certificate_pem=cross_sign(old, new.certificate_pem, now=now),
+        key_pem=new.key_pem,
+        worker_token=generate_token(new.certificate_pem),
+        manager_token=generate_token(new.certificate_pem),
+    )
+
+
+def offer_new_root(view: View, context: Context) -> None:
+    """Send the newest root to a client that has named a former one.
+
+    Until a rotation has ended, the client needs its old root for managers that haven't renewed.
+    """
+    cluster = view.cluster()
+    if cluster is None or not cluster.former_roots:
+        return
+    named_id = dict(context.invocation_metadata() or ()).get(roots.ROOT_HEADER)
+    if named_id and not roots.is_rotating(cluster) and named_id in [*roots.root_by_id(cluster)][1:]:
+        context.set_trailing_metadata(((roots.NEW_ROOT_TRAILER, cluster.root_certificate_pem),))
