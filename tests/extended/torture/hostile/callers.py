@@ -32,8 +32,8 @@ _BUGS = (grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN)
 # The gRPC client reports this error when it writes to a stream that the manager has closed.
 _ENDED_MEANWHILE = "Internal error from Core"
 # Backup is skipped because each call costs a second of CPU time. RegisterImages is only for
-# managers.
-_NOT_CALLED = ("Calls", "Backup", "RegisterImages")
+# managers. Five new roots would lock the callers out.
+_NOT_CALLED = ("Calls", "Backup", "RegisterImages", "RotateRoot", "RemoveStolenNode")
 _SESSION_S = 5.0
 # Managers accept at most 20 join requests per second in total.
 _JOIN_PAUSE_S = 0.1
