@@ -71,8 +71,10 @@ def test_force_new_cluster_recovers_from_lost_quorum(
     )
     assert "worker" in swarmctl(worker, "init", "--force-new-cluster", fails=True)
     before, kept = survivor.info(), worker.task_pids()
-    for one in lost:
-        one.kill()
+    lost[0].kill()
+    # This rotation waits for the dead manager, until the new cluster ends its membership.
+    swarmctl(survivor, "swarm", "ca", "--rotate", "--detach")
+    lost[1].kill()
     until(lambda: not survivor.info().leader_raft_id)
     assert "can't be used with" in swarmctl(
         survivor, "init", "--force-new-cluster", "--task-history-limit", "3", fails=True
@@ -96,6 +98,9 @@ def test_force_new_cluster_recovers_from_lost_quorum(
     assert [n for n, v in survivor.nodes().items() if v.HasField("manager")] == [survivor.name]
     assert any(task.service_id == service for task in survivor.tasks())
     survivor.create_service("new", 1)
+    until(
+        lambda: '"RootRotationInProgress":false' in swarmctl(survivor, "info", "--format", "json")
+    )
 
     # The two old managers could form a quorum, so they must learn of the new cluster before they
     # elect a leader.
@@ -135,6 +140,8 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     manager.create_service("web", 6)
     until(lambda: len(manager.running()) == 6)
     until(lambda: worker.task_pids())
+    swarmctl(manager, "user", "create", "anna", "--role", "admin")
+    swarmctl(manager, "swarm", "ca", "--rotate")
     tokens = manager.tokens()
     secret = passphrase_file(daemons)
     backup = daemons.folder / "swarm.backup"
@@ -187,6 +194,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     said = swarmctl(restored, "cluster", "restore", "--passphrase-file", secret, str(backup))
 
     assert "1 services" in said
+    assert "(anna)" in said
     assert "already part of a swarm" in swarmctl(
         restored, "cluster", "restore", "--passphrase-file", secret, str(backup), fails=True
     )

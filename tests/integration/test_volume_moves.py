@@ -320,6 +320,11 @@ async def test_sftp_reaches_only_its_repository(nodes: StepNodes):
     assert (await raw.ask_sftp(mkdir, b"/repository/a", tail=bytes(4)))[5:9] == success
     assert (await raw.ask_sftp(mkdir, b"/repository/../a", tail=bytes(4)))[5:9] != success
     assert (await raw.ask_sftp(symlink, b"/etc", b"/repository/link"))[5:9] != success
+    # A former manager loses its open pipe, and gets no other.
+    node.images.server.trust_managers([])
+    with pytest.raises(grpc.aio.AioRpcError):
+        await raw.read_end()
+    assert await raw.open(repository={"target_name": "t"}) == grpc.StatusCode.NOT_FOUND
     await raw.close()
 
 
