@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -31,6 +31,7 @@ from swarm.images.pieces import DIGEST_BYTES, is_piece, read_piece
 from swarm.model.limits import IMAGE_BLOBS_MAX, PULLED_COPIES_MAX, PULLED_COPY_S_MAX
 from swarm.model.networks import join_host_port
 from swarm.model.reference import full_name, is_demo, parse, short_name
+from swarm.model.rejections import NO_LONGER_A_MANAGER
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -164,17 +165,33 @@ class _Guard:
         self._bundle = bundle
         self._tickets = TicketCheck(cluster_id, self._is_manager)
         self._manager_ids: Collection[str] = ()
-        self._manager_id_by_call: dict[asyncio.Task[Any], str] = {}
+        # A manager's call is ended by letting its timeout expire.
+        self._manager_id_by_timeout: dict[asyncio.Timeout, str] = {}
 
     def trust_managers(self, node_ids: Collection[str]) -> None:
         self._manager_ids = node_ids
-        for call, node_id in self._manager_id_by_call.items():
-            if not self._is_manager(node_id):
-                call.cancel()
+        for timeout, node_id in self._manager_id_by_timeout.items():
+            if not self._is_manager(node_id) and not timeout.expired():
+                timeout.reschedule(0)
 
     def _is_manager(self, key_id: str) -> bool:
         # This node's own manager may call before the agent has a session.
         return key_id in self._manager_ids or key_id == self._bundle().identity.key_id
+
+    @asynccontextmanager
+    async def _while_manager(self, node_id: str) -> AsyncGenerator[None]:
+        """End the block with AccessDenied when the node stops being a manager."""
+        timeout = asyncio.timeout(None)
+        self._manager_id_by_timeout[timeout] = node_id
+        try:
+            async with timeout:
+                yield
+        except TimeoutError:
+            if timeout.expired():
+                raise AccessDenied(NO_LONGER_A_MANAGER) from None
+            raise
+        finally:
+            del self._manager_id_by_timeout[timeout]
 
     def _identify_caller(self, context: Context) -> Peer:
         """Return the caller, as a worker if its certificate wrongly says that it is a manager."""
@@ -192,8 +209,6 @@ class _Guard:
     @asynccontextmanager
     async def __call__(self, context: Context, service: str, name: str) -> AsyncGenerator[Peer]:
         """Authorize and yield the caller. Convert errors in the block to gRPC status codes."""
-        call = asyncio.current_task()
-        assert call is not None
         try:
             caller = self._identify_caller(context)
             method = f"/swarm.api.v1.{service}/{name}"
@@ -204,9 +219,9 @@ class _Guard:
                 pass  # The node's steps say who may open a pipe.
             elif name not in _OF_ANY_MANAGER and caller.node_id != self._bundle().identity.node_id:
                 raise AccessDenied(f"{caller.who} is not the manager on this node")
-            if caller.role is Role.MANAGER and service != "ImagePeer":
-                self._manager_id_by_call[call] = caller.key_id
-            yield caller
+            is_privileged = caller.role is Role.MANAGER and service != "ImagePeer"
+            async with self._while_manager(caller.key_id) if is_privileged else nullcontext():
+                yield caller
         except AccessDenied as error:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except SecurityError as error:
@@ -219,8 +234,6 @@ class _Guard:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         except OSError as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, error.strerror or str(error))
-        finally:
-            self._manager_id_by_call.pop(call, None)
 
 
 def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:
