@@ -51,9 +51,9 @@ class MadeUpCluster:
         streams = {"Watch": _serve(self._watch), "WatchManagers": _serve(self._watch_managers)}
         streams["WatchProblems"] = _serve(lambda: iter([api.WatchProblemsResponse()]))
         empty_answer = grpc.unary_unary_rpc_method_handler(lambda *_: b"")
-        guest = api.GetCallerResponse(user=api.User(spec=api.UserSpec(role=api.USER_ROLE_VIEWER)))
+        admin = api.GetCallerResponse(user=api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN)))
         streams["GetCaller"] = grpc.unary_unary_rpc_method_handler(
-            lambda *_: guest.SerializeToString()
+            lambda *_: admin.SerializeToString()
         )
         with ThreadPoolExecutor(8) as threads:
             server = grpc.server(threads)

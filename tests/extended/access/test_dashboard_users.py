@@ -106,6 +106,9 @@ def test_each_person_sees_and_changes_only_their_own(
 
         with log_in(viewer) as (page, frames):
             look_at_bank(page)
+            page.goto("/nodes/manager-1")
+            expect(page.get_by_role("main")).to_contain_text("bank_web.1")
+            expect(page.get_by_role("button", name="Drain")).to_have_count(0)
             expect(page.get_by_role("link", name="Deploy")).to_have_count(0)
             assert not cluster.rows("audit", "--refused")
             assert all("User vera may not" in text for text in page.evaluate(ASK_ANYWAY, calls))

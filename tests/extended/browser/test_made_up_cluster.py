@@ -14,14 +14,13 @@ MARKUP = '<img src=x onerror="document.body.remove()">'
 def test_markup_in_names_and_errors_is_shown_as_text(open_dashboard, tmp_path):
     with (
         MadeUpCluster(nodes=2, tasks=20, changes_per_s=0, text=MARKUP).serve(tmp_path / "s") as env,
-        open_dashboard(env, "--read-only") as page,
+        open_dashboard(env) as page,
     ):
         name = quote(MARKUP, safe="")
         for path in ("", "services", f"services/{name}app-0", "nodes", f"nodes/{name}node-0"):
             page.goto(f"/{path}")
             expect(page.get_by_role("main")).to_contain_text(MARKUP)
             expect(page.locator("main img")).to_have_count(0)
-        expect(page.get_by_role("button", name="Drain")).to_have_count(0)
         page.goto("/services/100%")
         expect(page.get_by_role("main")).to_contain_text('"100%" doesn\'t exist')
 

@@ -129,9 +129,7 @@ function findProblem(
     const failed = `${nameOfTask(failure)} failed ${describeStreak(failure)}on ${nameOfNode(failure.nodeId)}`;
     return [
       "bad",
-      sentence(
-        `${isPaused ? `${paused}, because ` : ""}${failed}: ${failure.error || "no reason was given"}`,
-      ),
+      sentence(`${isPaused ? `${paused}, because ` : ""}${failed}${failure.error && `: ${failure.error}`}`),
     ];
   }
   if (isPaused) return ["bad", `${paused}, because a new task failed.`];
