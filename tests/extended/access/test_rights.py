@@ -122,7 +122,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     (folder / "password").write_text(MARKER * 2)
     (folder / "compose.yml").write_text(BANK)
     with closing(Clusters()) as clusters:
-        made = clusters.up(3, 1, "oci")
+        made = clusters.up(3, 1, "oci", detects_failures=True)
+        # Each step of a backup waits for a heartbeat.
+        made.do("swarm", "update", "--dispatcher-heartbeat", "2s")
         made.do("image", "load", "-i", f"{folder}/base.tar")
         for name in ("proxy", "other"):
             made.do("network", "create", name)
