@@ -10,6 +10,7 @@ from swarm.manager.core.orchestrator.update_status import (
     monitor_ns,
 )
 from swarm.manager.core.store import StoreChange
+from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
 from swarm.model.tasks import SlotKey, is_desired_running, is_excused, is_yet_to_start, slot_key
 from swarm.model.updates import awaited_to_complete, in_progress, is_paused
@@ -149,7 +150,9 @@ class UpdateInvariants:
         if state != api.UPDATE_STATE_ROLLBACK_STARTED or new.revision == old.revision:
             return
         row = self._mirror.revisions[new.id, new.revision]
-        if row.spec != self._mirror.revisions[new.id, old.previous_revision].spec:
+        earlier = self._mirror.revisions[new.id, old.previous_revision].spec
+        # A deployer's rollback confines the spec that it restores.
+        if row.spec != copy_with(earlier, confined=earlier.confined or row.spec.confined):
             raise Violation(
                 "a rollback ends at the old spec",
                 f"{new.name} r{new.revision} is not as r{old.previous_revision} was",
