@@ -32,7 +32,7 @@ from swarm.client.errors import (
     UnusableEndpointError,
     WorkerNodeError,
 )
-from swarm.client.tokens import find_token_problem
+from swarm.client.tokens import find_token_problem, is_from_former_root
 from swarm.model.acting import Visitor
 from swarm.model.rejections import IMAGE_CONFLICT, NOT_A_MANAGER, ON_A_WORKER, VOLUME_IN_USE
 
@@ -348,6 +348,9 @@ class Connection:
             hint = "Start it with `systemctl start swarmd`, or choose another cluster with -H."
         elif endpoints[0].is_unix:
             hint = "Start swarmd there. In a local cluster, run `swarmctl local start --all`."
+        elif self._credentials and is_from_former_root(self._credentials):
+            # A manager that no longer accepts the token's root just closes the connection.
+            hint = "Either swarmd is down, or your token's root is too old. Ask an admin."
         else:
             hint = "Check the address, and that swarmd is running there."
         return SwarmError(f"Cannot connect to swarmd at {names}. {hint}")

@@ -37,3 +37,15 @@ def find_token_problem(credentials: api.Credentials) -> str:
     if now < start:
         return f"Your token is not valid before {start:%Y-%m-%d %H:%M} UTC. Check your clock."
     return ""
+
+
+def is_from_former_root(credentials: api.Credentials) -> bool:
+    """Return True if a context has saved a newer root than the one that issued its token."""
+    from swarm.security.certificates import load_certificates
+
+    pems = credentials.certificate_pem, credentials.root_certificate_pem
+    try:
+        certificate, root = (load_certificates(pem)[0] for pem in pems)
+    except SecurityError:
+        return False
+    return certificate.issuer != root.subject

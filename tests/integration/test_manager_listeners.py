@@ -674,7 +674,7 @@ async def test_old_nodes_and_tokens_last_four_rotations(
     with pytest.raises(SecurityError, match="doesn't belong to this cluster"):
         await manager.join(join_token)
     await manager.rotate_root()
-    with pytest.raises(SwarmError, match=r"Cannot connect|Socket closed|Stream removed"):
+    with pytest.raises(SwarmError, match=r"root is too old|root is no longer accepted"):
         await asyncio.to_thread(call_as_alice)
     await manager.join(manager.token("worker"))
 

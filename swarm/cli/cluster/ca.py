@@ -59,7 +59,7 @@ def wait_for_rotation(client: Client, *, quiet: bool = False) -> None:
             if awaited and line != shown and not quiet and time.monotonic() > began + _PATIENCE_S:
                 click.echo(shown := line, err=True)
     except KeyboardInterrupt:
-        click.echo("The rotation continues in the background. See `swarmctl explain`.", err=True)
+        click.echo("The rotation continues. See `swarmctl explain cluster`.", err=True)
         raise
     root_id = root_id_of(client.cluster.get().cluster.root_certificate_pem)
     nodes = (view.node for view in client.nodes.list())
