@@ -43,11 +43,13 @@ class Team:
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
+        for stack_name in STACKS:
+            yield from self._write(_ADMIN, *self._draw_request(stack_name, "deploys"))
         while loop.now < until:
             user = yield from self._create_user()
             while user is not None and loop.now < until and rng.random() < 0.9:
                 yield from self._write(rng.choice((user, user, _ADMIN)), *self._draw_request())
-                yield rng.expovariate(5.0)
+                yield rng.expovariate(2.5)
             if user is not None:
                 yield from self._revoke(user)
         yield _TIMEOUT_S  # The requests that were sent in parallel have ended by then.
@@ -92,9 +94,9 @@ class Team:
             yield self._rng.uniform(0.0, 0.002)
         yield Wait(revocation.done)
 
-    def _draw_request(self) -> tuple[str, control.Build]:
+    def _draw_request(self, stack_name: str = "", verb: str = "") -> tuple[str, control.Build]:
         rng = self._rng
-        stack_name = rng.choice(STACKS)
+        stack_name = stack_name or rng.choice(STACKS)
         name = f"{stack_name}_web"
         spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={TEAM: ""}))
         spec.annotations.labels[STACK_LABEL] = stack_name if rng.random() < 0.9 else STACKS[0]
@@ -117,7 +119,7 @@ class Team:
             ),
             "removes": lambda view, _ids, _: objects.remove(view, api.Service, key(view), TEAM),
         }
-        (verb,) = rng.choices(list(build_by_verb), (4, 2, 3, 1))
+        verb = verb or rng.choices(list(build_by_verb), (4, 2, 3, 2))[0]
         return f"{verb} {name}", build_by_verb[verb]
 
     def _write(self, caller: api.Caller, what: str, build: control.Build) -> control.Steps:
