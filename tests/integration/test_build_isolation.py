@@ -81,7 +81,7 @@ class Network:
         self.builds = BuildNetworks(identity, router, self.events.put_nowait)
         self._core = NetworkCore(identity.node_id, Journal())
         loaded = api.NodeDescription(data_path=router.data_path)
-        self._core.load_rows(events.Loaded([], [], api.NODE_ROLE_WORKER, b"", loaded, ""))
+        self._core.load_rows(events.Loaded([], [], api.NODE_ROLE_WORKER, loaded, ""))
         self._core.apply_assignments(api.Assignments(complete=True))
 
     async def run(self) -> None:
