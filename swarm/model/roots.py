@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarm import api
@@ -17,6 +16,8 @@ _ID_LENGTH = 32
 
 
 def root_id_of(certificate_pem: bytes) -> str:
+    import hashlib  # This import is slow, and swarmctl's daily commands don't need it.
+
     return hashlib.sha256(certificate_pem).hexdigest()[:_ID_LENGTH]
 
 

@@ -109,6 +109,8 @@ def info_to_json(
 
 def node_tls_info(node: api.Node, cluster: api.Cluster) -> Json:
     """Return a node's own TLSInfo, or {} if its roots are unknown."""
+    if not cluster.former_roots:
+        return tls_info_to_json(cluster.root_certificate_pem)
     pem_by_id = root_by_id(cluster)
     return tls_info_to_json(b"".join(pem_by_id.get(key, b"") for key in node.description.root_ids))
 
