@@ -257,6 +257,8 @@ IMAGE_LAYERS_MAX = 500
 # Each VOLUME of an image creates a volume, and may copy the image's files into it.
 IMAGE_VOLUMES_MAX = 100
 IMAGES_PER_ARCHIVE_MAX = 1_000
+# The leader compares each name that a load or a build gives with the images of all services.
+IMAGE_NAMES_MAX = 1_000
 # An image can make runc wait forever, and only a few containers start at the same time.
 CONTAINER_START_S_MAX = 60
 # swarm.snapshot.before may write a large dump, but must not block the later backups forever.
@@ -341,6 +343,10 @@ FROM_USER = FieldLimits(
         **{f"CreateTransferRequest.{name}": 1 << 10 for name in ("volume", "backup_id", "kept_id")},
     },
     list_items={
+        # A manager compares each of these with all services or all images.
+        "BuildSettings.names": 100,
+        "BuildSettings.bases": IMAGE_NAMES_MAX,
+        "SaveImageRequest.references": IMAGE_NAMES_MAX,
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,
         "DeployStackRequest.services": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.unselected_services": OBJECTS_PER_STACK_MAX,

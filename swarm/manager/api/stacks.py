@@ -108,22 +108,21 @@ class StackMethods(ControlRequests):
 
         async with self.subnet_lock:
             await self.commit(caller, request.request_id, build)
-        specs = [*map(self._stored_spec, request.services)]
+        # A request with a used id isn't checked again, so it may name another stack's services.
+        rows = stack.services_of(self.store, request.name)
+        spec_by_name = {row.name: current_spec(self.store, row.id) for row in rows}
+        sent = [spec for spec in request.services if spec.annotations.name in spec_by_name]
+        specs = [spec_by_name[spec.annotations.name] for spec in sent]
         warnings = find_warnings_of_all(self.store, specs)
-        for given, stored in zip(request.services, specs, strict=True):
+        for given, stored in zip(sent, specs, strict=True):
             warnings += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
         warnings += warn_of_unselected_services(
             self.store, request.name, specs, request.unselected_services
         )
-        warnings += warn_of_missing_names(self.store, request.services)
+        warnings += warn_of_missing_names(self.store, sent)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name), warnings=warnings
         )
-
-    def _stored_spec(self, sent: api.ServiceSpec) -> api.ServiceSpec:
-        """Return the service's spec with its defaults and its image's full name."""
-        row = self.store.service_by_name(sent.annotations.name)
-        return (self.store.spec(row.id, row.revision) if row is not None else None) or sent
 
     def _current_services(self, name: str) -> list[api.StackChange]:
         """List the stack's services.

@@ -14,7 +14,7 @@ from swarm.manager.core.rights import is_admin, stacks_named_by
 from swarm.manager.core.rights.ownership import RowChange, owns_stack, row_changes, stacks_of_change
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
-from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.manager.core.validate import InvalidRequest, containers, resolve
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
 from swarm.model.modes import replicas_in
 from swarm.model.units import blank_unprintable
@@ -52,6 +52,8 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
             details = f"to {_task_name(view, request.task_id)}"
         case api.ReadRootRequest(list_changes=False) | api.CommitContainerRequest():
             details = _task_name(view, request.task_id)
+        case api.KillContainerRequest() if not containers.ends_run(view, request):
+            details = f"{_task_name(view, request.task_id)}: signal {request.signal}"
         case api.SaveImageRequest():
             details = ", ".join(request.references)
         case api.PushImageRequest():

@@ -25,6 +25,12 @@ _HOST_CONFIG_KEYS = (
     "MemorySwappiness", "DeviceRequests", "PublishAllPorts",
 )  # fmt: skip
 _UNLESS_STOPPED = "unless-stopped"
+# A deployer can write anything into the label. An admin's tool that copies the container from
+# `inspect` would give the copy the label's mounts and devices, so only these keys count.
+_DEPLOYERS_KEYS = (
+    "Hostname", "Domainname", "CpuQuota", "CpuPeriod", "MemorySwap", "MemorySwappiness",
+    _UNLESS_STOPPED,
+)  # fmt: skip
 
 
 def store_original_settings(spec: api.ServiceSpec, body: Json) -> None:
@@ -77,7 +83,8 @@ def load_settings(spec: api.ServiceSpec) -> Json:
         settings = json.loads(spec.annotations.labels.get(ORIGINAL_SETTINGS_LABEL, "{}"))
     except (ValueError, RecursionError):
         return {}
-    return cast("Json", settings) if isinstance(settings, dict) else {}
+    found = cast("Json", settings) if isinstance(settings, dict) else {}
+    return _select(found, _DEPLOYERS_KEYS) if spec.confined else found
 
 
 def _select(source: Json, keys: Iterable[str]) -> Json:

@@ -71,8 +71,9 @@ def stack_of_image_name(view: View, name: str) -> str:
     """
     stack, slash, _ = name.partition("/")
     if slash:
-        return stack
-    stack = name.partition(":")[0]
+        # A registry's address is no stack, even if a user's prefix such as "shop*" matches it.
+        return "" if "." in stack or ":" in stack else stack
+    stack = name.partition(":")[0][: NAME_LENGTH_MAX + 1]
     while stack := stack.rpartition("-")[0]:
         if view.releases_of(stack) or any(users_of_stack(view, stack)):
             return stack

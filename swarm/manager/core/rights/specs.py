@@ -47,6 +47,11 @@ _PROXY_LABELS = ("traefik.", "caddy")
 _NETWORK_SYSCTL = re.compile(r"net(\.[\w-]+)+")
 # The other drivers send logs from the node's own network, or write to its journal.
 _LOG_DRIVERS = ("", "json-file", "local", "none")
+# Other options can name a file or an address on the node. Podman writes the log to any `path`.
+_LOG_OPTIONS = (
+    "max-size", "max-file", "compress", "mode", "max-buffer-size", "tag", "labels", "labels-regex",
+    "env", "env-regex",
+)  # fmt: skip
 # These limits would let a task take the CPU from the node's own programs.
 _PRIORITY_ULIMITS = ("nice", "rtprio")
 _REMOVE_IT = "Remove it, or ask an admin to deploy this."
@@ -183,6 +188,8 @@ def _check_ulimit(subject: Subject, ulimit: api.Ulimit) -> Iterator[Excess]:
 def _check_log_driver(subject: Subject, driver: api.LogDriver) -> Iterator[Excess]:
     if driver.name not in _LOG_DRIVERS:
         yield from subject.check_host_access(f"use the log driver {driver.name}", "Use json-file")
+    for name in sorted(set(driver.options).difference(_LOG_OPTIONS)):
+        yield from subject.check_host_access(f"set the log option {name}")
 
 
 def _check_mount(subject: Subject, mount: api.Mount) -> Iterator[Excess]:
@@ -291,7 +298,7 @@ FIELDS: Mapping[type[Message], _Fields] = {
         _check_privileges,
     ),
     api.Ulimit: _Fields("soft hard", "name", _check_ulimit),
-    api.LogDriver: _Fields("options", "name", _check_log_driver),
+    api.LogDriver: _Fields("", "name options", _check_log_driver),
     api.Mount: _Fields(
         "target read_only bind_propagation bind_create_source volume_no_copy volume_subpath "
         "tmpfs_size_bytes tmpfs_mode tmpfs_options",

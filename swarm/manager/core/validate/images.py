@@ -1,6 +1,6 @@
 """Look up, register, tag and remove images."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -10,7 +10,7 @@ from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.store.tables import revisions_in_use
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.registry import is_own, without_address
-from swarm.model.limits import BUILD_DIGESTS_MAX
+from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, is_demo, parse
@@ -159,12 +159,14 @@ def find_by_name(view: View, text: str) -> api.Image | None:
     return view.get_by_name(api.Image, reference.with_default_tag().familiar)
 
 
-def register(view: View, images: Iterable[api.Image], who: str) -> api.Transaction:
+def register(view: View, images: Collection[api.Image], who: str) -> api.Transaction:
     """Build a transaction to register the images that a node loaded, pulled or built.
 
     A tag that is already in use is moved to the new image. Raise InvalidRequest for invalid tags,
     which an untrusted archive may contain.
     """
+    if sum(len(image.names) for image in images) > IMAGE_NAMES_MAX:
+        raise InvalidRequest(f"Images can get at most {IMAGE_NAMES_MAX} names at a time.")
     rows = _Rows(view)
     for image in images:
         names = [normal_name(without_address(view, name)) for name in image.names]

@@ -7,6 +7,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.tasks import is_desired_running
 
 # When an id prefix is ambiguous, stop counting its matches at this number.
@@ -92,7 +93,7 @@ def tasks_named(view: View, name: str) -> Collection[api.Task]:
     found = view.service_by_name(service_name)
     if found is None:
         return ()
-    if last.isdecimal():
+    if last.isdecimal() and len(last) <= NAME_LENGTH_MAX:
         tasks = view.tasks_of_slot(found.id, int(last))
     else:
         tasks = view.tasks_of_slot(found.id, 0, last)

@@ -48,6 +48,15 @@ def test_inspect_returns_config_as_it_was_sent() -> None:
     assert {key: shown[key] for key in body} == body
 
 
+def test_deployers_label_adds_no_host_access_to_inspect() -> None:
+    forged = spec_of(Binds=["/:/host"], DeviceRequests=[{"Count": -1, "Driver": "nvidia"}])
+    spec = spec_of(Binds=["shop_data:/data"])
+    spec.annotations.labels.update(forged.annotations.labels)
+    spec.confined = True
+    shown = str(inspect(spec)["HostConfig"])
+    assert ("shop_data" in shown, "/host" in shown, "nvidia" in shown) == (True, False, False)
+
+
 def test_inspect_lists_volumes_of_image_and_client() -> None:
     spec, _ = container_spec_from_json({"Volumes": {"/cache": {}}}, {})
     image: Json = {"Config": {"Volumes": {"/db": {}}}}

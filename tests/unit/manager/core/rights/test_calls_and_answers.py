@@ -1,5 +1,7 @@
 """A user calls only the methods of their role, and sees only listed fields of other stacks."""
 
+from unittest.mock import Mock
+
 import pytest
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
@@ -8,12 +10,14 @@ from google.protobuf.message_factory import GetMessageClass
 from swarm import api
 from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.manager.api.authorization import CONTROL_METHODS
+from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.views import task_view
-from swarm.manager.core import rights
+from swarm.manager.core import audit, rights
 from swarm.manager.core.cluster_events import events_of
-from swarm.manager.core.rights import calls, visible_fields
+from swarm.manager.core.rights import calls, ownership, visible_fields
 from swarm.manager.core.validate import InvalidRequest, objects
 from swarm.manager.core.validate.errors import Refused
+from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import MARKER, StacksWithUsers, spec_of, stack_request
 from tests.support.users import ROOT
@@ -124,6 +128,49 @@ def test_checked_request_cannot_lead_elsewhere(cluster: StacksWithUsers) -> None
     assert build.settings.confined_user_id == cluster.deployer.user_id
     tag = api.TagImageRequest(target="shop/web:1", build_digests=["abc", "bank/db def"])
     assert call(cluster, call(cluster, tag)).build_digests == ["shop/web abc", "shop/web def"]
+
+
+def test_long_name_causes_little_work(cluster: StacksWithUsers, monkeypatch) -> None:
+    asked: list[str] = []
+    monkeypatch.setattr(ownership, "users_of_stack", lambda _, stack: asked.append(stack) or ())
+    assert_refused(cluster, api.CheckRegistryAccessRequest(push_name="a-" * 5_000))
+    assert len(asked) < NAME_LENGTH_MAX
+    with pytest.raises(InvalidRequest, match="not found"):
+        call(cluster, api.ServiceLogsRequest(references=["shop_web." + "1" * 5_000]))
+
+
+async def test_reused_request_id_reveals_no_other_stack(cluster: StacksWithUsers) -> None:
+    async def propose(transaction: api.Transaction) -> api.Result:
+        return cluster.apply([transaction]).results[0]
+
+    async def on_leader(context, request, here, _method):
+        return await here(request, context.caller)
+
+    data = DATA % ("bank_data", "a")
+    cluster.deploy(ROOT, "bank", spec_of("bank_db", f"{data} replicated {{replicas: 2}}"))
+    manager = Mock(store=cluster.store, propose=propose)
+    methods, context = (
+        StackMethods(manager, Mock(on_leader=on_leader)),
+        Mock(caller=cluster.deployer),
+    )
+    # The second request is neither built nor checked, because its id already has a result.
+    for name in ("shop_web", "bank_db"):
+        request = stack_request("shop", spec_of(name))
+        request.request_id = "same"
+        answer = await methods.DeployStack(request, context)
+    assert "bank" not in str(answer)
+
+
+def test_signal_that_changes_no_row_is_recorded(cluster: StacksWithUsers) -> None:
+    task_id = cluster.task_of("shop_web").id
+    status = api.TaskStatus(state=api.TASK_STATE_RUNNING)
+    change = api.Change(task_status=api.TaskStatusChange(task_id=task_id, status=status))
+    cluster.apply([api.Transaction(changes=[change])])
+    request = api.KillContainerRequest(task_id=task_id, signal="STOP")
+    record = audit.describe_call(cluster.store, cluster.deployer, request)
+    assert (record.stacks, record.details) == (["shop"], "shop_web.1: signal STOP")
+    request.signal = "KILL"  # Its transaction has the record.
+    assert audit.describe_call(cluster.store, cluster.deployer, request) is None
 
 
 def test_transfer_touches_only_own_volumes_and_services(cluster: StacksWithUsers) -> None:

@@ -8,6 +8,7 @@ from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.rights import specs
 from swarm.manager.core.validate import (
     FailedPrecondition,
+    InvalidRequest,
     images,
     networks,
     objects,
@@ -18,6 +19,7 @@ from swarm.manager.core.validate import (
     volumes,
 )
 from swarm.manager.core.validate.errors import Refused
+from swarm.model.limits import IMAGE_NAMES_MAX
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
 from tests.support.users import ROOT
@@ -58,6 +60,7 @@ NEEDS_HOST_ACCESS = {
     container("oom_score_adj: -1"): "oom_score_adj",
     container("ulimits {name: 'rtprio' soft: 99 hard: 99}"): "ulimit rtprio",
     "task {log_driver {name: 'syslog'}}": "log driver syslog",
+    "task {log_driver {name: 'json-file' options {key: 'path'}}}": "log option path",
     "task {networks {network_id: 'host'}}": "network host",
 }
 ALWAYS_REFUSED = {
@@ -86,7 +89,7 @@ ALLOWED = [
     container("mounts {type: MOUNT_TYPE_TMPFS target: '/t'} secrets {secret_name: 'shop_key'}"),
     container("capability_add: 'CAP_CHOWN' privileges {no_new_privileges: true}"),
     container("sysctls {key: 'net.core.somaxconn' value: '1'} oom_score_adj: 5"),
-    "task {networks {network_id: 'none'} log_driver {name: 'local'}}",
+    "task {networks {network_id: 'none'} log_driver {name: 'local' options {key: 'max-size'}}}",
     f"task {{networks {{network_id: 'proxy' aliases: 'web'}}}} annotations {{{label('caddy')}}}",
     "endpoint {ports {target_port: 80 published_port: 8099} ports {target_port: 81}}",
     f"annotations {{{label('swarm.backup', 'offsite')} {label('swarm.snapshot.before')}}}",
@@ -217,6 +220,8 @@ def test_deployer_changes_only_own_image_names(cluster: StacksWithUsers) -> None
         "shop",
         "shop-old-web",
         "x.io/shop/a",
+        "pr-eu.example.com/bank/db",
+        "pr-eu:5000/db",
         "shop/web:1",
         "shop/a",
     ):
@@ -226,6 +231,11 @@ def test_deployer_changes_only_own_image_names(cluster: StacksWithUsers) -> None
     refusal(cluster, lambda: images.remove(store, foreign, True, "").transaction)
     cluster.write(deployer, lambda: images.prune(store, False, "", {own}).transaction)
     cluster.write(deployer, lambda: images.remove(store, "shop-web", False, "").transaction)
+
+
+def test_archive_with_too_many_names_is_refused(cluster: StacksWithUsers) -> None:
+    with pytest.raises(InvalidRequest, match="names at a time"):
+        cluster.load_image(cluster.deployer, *["shop/web"] * (IMAGE_NAMES_MAX + 1))
 
 
 def test_stacks_of_users_contain_no_other_stack(cluster: StacksWithUsers) -> None:
