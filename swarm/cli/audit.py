@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from datetime import datetime
+from itertools import starmap
 
 import click
 
@@ -12,7 +12,7 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, print_list, tabulate
 from swarm.client.operations.filters import parse_moment
 from swarm.model.limits import AUDIT_RECORDS_MAX
 from swarm.model.units import NS_PER_SECOND
@@ -22,8 +22,9 @@ _COLUMNS = tuple(
     Column(field, field.upper())
     for field in record_to_json(api.AuditRecord())  # A template can name every field.
 )
-# The widths are fixed, so that the lines that come later still fit under the header.
-_LINE = "{:<19}   {:<14}   {:<15}   {:<14}   {:<7}   {}"
+_HEADER = ("TIME", "USER", "FROM", "ACTION", "RESULT", "DETAILS")
+# With --follow the widths are fixed, so that most later lines fit under the header.
+_LINE = "{:<19}   {:<16}   {:<15}   {:<17}   {:<7}   {}\n"
 
 
 @docker_command("audit", help="Show who did what, and what was refused")
@@ -62,19 +63,15 @@ def audit(
             if records or not number:
                 print_list(map(record_to_json, records), _COLUMNS, format=format)
         else:
-            _print_lines(records, with_header=not number)
+            lines = [*([] if number else [_HEADER]), *map(_to_cells, records)]
+            click.echo(
+                "".join(starmap(_LINE.format, lines)) if follow else tabulate(lines), nl=False
+            )
         sys.stdout.flush()
 
 
-def _print_lines(records: Sequence[api.AuditRecord], *, with_header: bool) -> None:
-    if with_header:
-        click.echo(_LINE.format("TIME", "USER", "FROM", "ACTION", "RESULT", "DETAILS"))
-    for record in records:
-        at = f"{datetime.fromtimestamp(record.at_ns // NS_PER_SECOND).astimezone():%F %T}"
-        more = f" (and {record.more_refusals} more refusals)" if record.more_refusals else ""
-        result, caller = "refused" if record.refused else "ok", record.caller
-        click.echo(
-            _LINE.format(
-                at, caller.who, caller.address, record.action, result, record.details + more
-            )
-        )
+def _to_cells(record: api.AuditRecord) -> tuple[str, ...]:
+    at = f"{datetime.fromtimestamp(record.at_ns // NS_PER_SECOND).astimezone():%F %T}"
+    more = f" (and {record.more_refusals} more refusals)" if record.more_refusals else ""
+    result, caller = "refused" if record.refused else "ok", record.caller
+    return at, caller.who, caller.address, record.action, result, record.details + more

@@ -71,7 +71,9 @@ _token_options = flags.option_group(
         "--description", type=flags.STRING, default="", help="Say what the token is used for"
     ),
     click.option(
-        "--expiry", type=flags.DURATION, help="Set how long the token lasts (default 8760h0m0s)"
+        "--expiry",
+        type=flags.DURATION,
+        help="Set how long the token lasts, such as 720h (default 1 year)",
     ),
 )
 
@@ -138,7 +140,7 @@ def update(
     publish_rm: Sequence[api.PortRange],
     host_access: bool | None,
 ) -> None:
-    def attempt() -> api.User:
+    def attempt() -> tuple[api.UserSpec, api.UserSpec]:
         found = session.client.users.get(reference)
         old = found.spec
         # A new role drops the settings that it can't have.
@@ -152,12 +154,14 @@ def update(
             ports=_change_list("--publish-rm", kept.ports, publish_add, publish_rm),
             host_access=kept.host_access if host_access is None else host_access,
         )
-        return session.client.users.update(found.id, found.meta.version, spec)
+        return old, session.client.users.update(found.id, found.meta.version, spec).spec
 
-    spec = retry_on_conflict(attempt).spec
+    old, spec = retry_on_conflict(attempt)
     click.echo(reference)
+    click.echo(f"Rights {'now' if spec != old else 'as before'}: {describe_rights(spec)}", err=True)
     warnings = _find_warnings(session.client, spec) if host_access or network_add else []
-    if network_rm or publish_rm or host_access is False:
+    is_demoted = role == api.USER_ROLE_VIEWER != old.role
+    if network_rm or publish_rm or host_access is False or is_demoted:
         warnings.append("The user's running services keep what they have, until you update them.")
     print_warnings(warnings)
 

@@ -38,10 +38,13 @@ def find_managers(
     environment: Mapping[str, str], hosts: Sequence[str] = (), context_name: str = ""
 ) -> tuple[list[Endpoint], api.Credentials | None]:
     """Return the endpoints and the token to use. `hosts` override all other addresses."""
-    name = choose_name(environment, hosts, context_name)
+    name, given = choose_name(environment, hosts, context_name), parse_endpoints(hosts)
+    if given and all(endpoint.is_unix for endpoint in given):
+        return given, None
     if name == DEFAULT:
-        token = _token_variable(environment)
-        credentials = read_token(token, "SWARM_TOKEN") if token else None
+        # An empty token is an error too. A CI job whose secret is missing must not become an admin.
+        token = environment.get("SWARM_TOKEN")
+        credentials = None if token is None else read_token(token, "SWARM_TOKEN")
         endpoints = parse_endpoints([environment.get("SWARM_HOST", "")])
     else:
         context = load(environment, name)
@@ -51,7 +54,7 @@ def find_managers(
         # A socket would give an admin's rights to somebody who expects the token's.
         remote = [endpoint for endpoint in endpoints if not endpoint.is_unix]
         endpoints = remote or parse_endpoints(credentials.manager_addresses)
-    return parse_endpoints(hosts) or endpoints or [default_endpoint(environment)], credentials
+    return given or endpoints or [default_endpoint(environment)], credentials
 
 
 def choose_name(environment: Mapping[str, str], hosts: Sequence[str], context_name: str) -> str:
@@ -74,18 +77,12 @@ def save_root(environment: Mapping[str, str], name: str, credentials: api.Creden
                 file.write(format_token(credentials).encode())
 
 
-def _token_variable(environment: Mapping[str, str]) -> str:
-    """Return SWARM_TOKEN, unless it is a join token. Many scripts for Docker use it for that."""
-    token = environment.get("SWARM_TOKEN", "").strip()
-    return "" if token.startswith("SWMTKN-") else token
-
-
 def current_name(environment: Mapping[str, str]) -> str:
     """Return the name of the active context.
 
     SWARM_HOST and SWARM_TOKEN override SWARM_CONTEXT, which overrides `context use`.
     """
-    if environment.get("SWARM_HOST") or _token_variable(environment):
+    if environment.get("SWARM_HOST") or "SWARM_TOKEN" in environment:
         return DEFAULT
     if named := environment.get("SWARM_CONTEXT"):
         return named

@@ -8,11 +8,13 @@ from functools import cache
 from swarm import api
 from swarm.model.times import fixed_nano
 
-# The action of any other method is made of its name, so "DeployStack" becomes "stack deploy".
+# The action of any other method is made of its name, so "ListUsers" becomes "user ls".
 _ACTION_BY_METHOD = {
     "Attach": "attach",
     "Backup": "cluster backup",
     "CheckRegistryAccess": "registry",
+    "ChooseVolumes": "volume adopt or abandon",
+    "DiskUsage": "system df",
     "EndCanaries": "promote or abort",
     "GetCaller": "whoami",
     "JoinCluster": "join",
@@ -29,13 +31,24 @@ _ACTION_BY_METHOD = {
     "UnlockKey": "unlock-key",
     "WriteFiles": "cp",
 }
+_COMMAND_BY_WORDS = {
+    "backup target": "backup-target",
+    "channel": "notify",
+    "get": "inspect",
+    "list": "ls",
+    "remove": "rm",
+    "token": "user token",
+}
 
 
 @cache
 def action_of(method: str) -> str:
     """Return the words of the command that calls a method of the control API."""
-    verb, *noun = re.findall("[A-Z][a-z]*", method) or [""]
-    return _ACTION_BY_METHOD.get(method) or " ".join((*noun, verb)).lower()
+    verb, *noun = [word.lower() for word in re.findall("[A-Z][a-z]*", method)] or [""]
+    parts = (" ".join(noun).removesuffix("s"), verb)
+    return _ACTION_BY_METHOD.get(method) or " ".join(
+        _COMMAND_BY_WORDS.get(p, p) for p in parts if p
+    )
 
 
 def role_name(role: api.UserRole.ValueType) -> str:

@@ -27,6 +27,9 @@ def format_token(credentials: api.Credentials) -> str:
 def parse_token(text: str) -> api.Credentials:
     """Return the contents of a token, or raise SecurityError. Spaces and newlines are ignored."""
     text = "".join(text.split())
+    if not text or text.startswith("SWMTKN-"):
+        what = "This is a join token, which is for nodes" if text else "The token is empty"
+        raise SecurityError(f"{what}. Get a user's token from `swarmctl user token create`.")
     if not text.startswith(PREFIX):
         raise SecurityError(
             f"The token must begin with {PREFIX}. Get one from `swarmctl user token create`."

@@ -500,7 +500,7 @@ async def test_certificate_with_an_unknown_key_gets_nothing(manager: OneManager)
         code, said = await refused(ControlStub(channel).ListServices(api.ListServicesRequest()))
     assert (code, said[:27]) == (grpc.StatusCode.UNAUTHENTICATED, "Your token has been revoked")
     record = manager.store.audit.all_records()[-1].to_message()
-    assert (record.refused, record.caller.who) == (True, "unknown")
+    assert (record.refused, record.caller.who) == (True, "unknown as alice")
 
 
 async def test_only_an_admin_may_act_as_somebody_else(manager: OneManager) -> None:

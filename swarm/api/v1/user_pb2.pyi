@@ -674,7 +674,7 @@ class AuditRecord(_message.Message):
     action: _builtins.str
     """The command that stands for the call, such as "stack deploy"."""
     details: _builtins.str
-    """This names objects and fields. Its only values are images, replica counts and users' rights."""
+    """This names objects and fields. Its only values are images, replica counts, roles and rights."""
     refused: _builtins.bool
     more_refusals: _builtins.int
     """The caller's other refusals in the last second, which have no record of their own."""

@@ -15,6 +15,7 @@ from swarm.manager.core.rights.ownership import RowChange, owns_stack, row_chang
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.validate import InvalidRequest, containers, resolve
+from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
 from swarm.model.modes import replicas_in
 from swarm.model.units import blank_unprintable
@@ -64,10 +65,9 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
             details = ", ".join(place.name for place in (*request.volumes, *request.kept))
         case api.BackupRequest():
             details = "the cluster's state and keys"
-        case (
-            api.JoinTokensRequest(rotate_worker=False, rotate_manager=False)
-            | api.UnlockKeyRequest(rotate=False)
-        ):
+        case api.JoinTokensRequest(rotate_worker=False, rotate_manager=False):
+            details = "shown"
+        case api.UnlockKeyRequest(rotate=False) if (view.cluster() or api.Cluster()).spec.auto_lock:
             details = "shown"
         case _:
             return None
@@ -82,11 +82,24 @@ def describe_refusal(
     """Return the record of a refused call. `request` is None if it hasn't been read."""
     stacks = stacks_named_by(view, request) if request is not None else ()
     # The remedy in the later sentences would only lengthen the log.
-    record = _new_record(caller, stacks, reason.partition(". ")[0])
+    details = reason.partition(". ")[0]
+    if caller.kind == api.CALLER_KIND_UNKNOWN:
+        details = f"No user has the token {caller.token_id}"
+    elif (target := _target_of(view, request)) not in details:
+        details = f"{target}: {details}"
+    record = _new_record(caller, stacks, details)
     record.refused = True
     if isinstance(request, api.AttachInput) and request.start.HasField("exec"):
         record.action = "exec"
     return record
+
+
+def _target_of(view: View, request: Message | None) -> str:
+    """Return the name of the one object that a request is about, or "" if it isn't obvious."""
+    fields = ("name", "reference", "service_id")
+    reference = next(filter(None, (getattr(request, field, "") for field in fields)), "")
+    service = view.service(reference)
+    return service.name if service is not None else reference[:NAME_LENGTH_MAX]
 
 
 def may_read(user: api.User, record: api.AuditRecord) -> bool:
@@ -124,22 +137,47 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
     row = new if new is not None else old
     if row is None or isinstance(row, api.ServiceRevision | api.Release | api.Member):
         return ""
+    if isinstance(row, api.Image):
+        return _describe_image(change, row)
     name = _name_of(row)
     if new is None or isinstance(row, api.Task):
         return f"{name}: removed" if new is None else name
-    if isinstance(new, api.Service):
-        spec = new_specs.get(revision_id(new.id, new.revision)) or view.spec(new.id, new.revision)
-        old_spec = view.spec(old.id, old.revision) if isinstance(old, api.Service) else None
-        said = list(_describe_spec(old_spec, spec or api.ServiceSpec()))
-    elif isinstance(new, api.User):
-        said = list(_describe_user(old if isinstance(old, api.User) else api.User(), new))
-    elif isinstance(old, api.Cluster) and isinstance(new, api.Cluster):
-        said = list(_describe_keys(old.secrets, new.secrets)) if old.spec == new.spec else []
-    else:
-        said = ["created"] if old is None else []
-    if not said and old is not None:
-        said = list(_as_changed(_changed_fields(old, new)))
-    return f"{name}: {', '.join(said)}" if said else name
+    said = ", ".join(_describe_row(view, old, new, new_specs))
+    return f"{name}: {said}" if said else name
+
+
+def _describe_image(change: RowChange, row: api.Image) -> str:
+    before, after = ({*one.names} if isinstance(one, api.Image) else set[str]() for one in change)
+    said = [f"now named {name}" for name in sorted(after - before)]
+    said += [f"no longer named {name}" for name in sorted(before - after)]
+    if change.new is None:
+        said.append("removed")
+    return f"image {_short_image(row.id)}: {', '.join(said) or 'stored'}"
+
+
+def _describe_row(
+    view: View, old: StoreObject | None, new: StoreObject, new_specs: Mapping[str, Any]
+) -> Iterator[str]:
+    match old, new:
+        case api.Service() | None, api.Service():
+            key = revision_id(new.id, new.revision)
+            spec = new_specs.get(key) or view.spec(new.id, new.revision) or api.ServiceSpec()
+            yield from _describe_spec(old and view.spec(old.id, old.revision), spec)
+            # The row's other fields are the managers' own notes.
+            if old is not None and old.registry_auth != new.registry_auth:
+                yield "registry login changed"
+        case api.User() | None, api.User():
+            yield from _describe_user(old or api.User(), new)
+        case None, _:
+            yield "created"
+        case api.Cluster(), api.Cluster() if old.spec == new.spec and old.secrets != new.secrets:
+            yield from _describe_keys(old.secrets, new.secrets)
+        case api.Node(), api.Node() if old.spec.role != new.spec.role:
+            yield f"becomes a {NODE_ROLE.name_of(new.spec.role)}"
+        case api.VolumeRecord(abandoned=False), api.VolumeRecord(abandoned=True):
+            yield "abandoned"
+        case _:
+            yield from _as_changed(_changed_fields(old, new))
 
 
 def _describe_spec(old: api.ServiceSpec | None, new: api.ServiceSpec) -> Iterator[str]:

@@ -92,12 +92,17 @@ def test_context_keeps_its_token_private(home, swarmctl, monkeypatch) -> None:
         ({"SWARM_HOST": "outside:2"}, (), "outside:2"),
         ({"SWARM_HOST": "unix:///admin.sock"}, (), "m:1"),
         ({}, ("unix:///admin.sock",), "unix:///admin.sock"),
-        ({"SWARM_HOST": "unix:///a.sock", "SWARM_TOKEN": "SWMTKN-1-join"}, (), "unix:///a.sock"),
     ],
 )
 def test_token_names_the_managers_unless_the_user_does(variables, hosts, used) -> None:
     endpoints, _ = find_managers({"SWARM_TOKEN": TOKEN, **variables}, hosts)
     assert [endpoint.name for endpoint in endpoints] == [used]
+
+
+@pytest.mark.parametrize(("token", "reason"), [("", "is empty"), ("SWMTKN-1-a", "a join token")])
+def test_missing_token_does_not_fall_back_to_a_socket(token: str, reason: str) -> None:
+    with pytest.raises(InvalidTokenError, match=reason):
+        find_managers({"SWARM_TOKEN": token, "SWARM_HOST": "unix:///admin.sock"})
 
 
 def test_each_damage_to_a_token_gives_one_clear_line() -> None:

@@ -72,6 +72,12 @@ def test_record_is_short_and_has_no_control_characters(cluster: SmallCluster) ->
     assert details.isprintable()
 
 
+def test_refusal_names_its_object(cluster: SmallCluster) -> None:
+    caller, request = copy_with(ROOT, method="RemoveStack"), api.RemoveStackRequest(name="blog")
+    record = audit.describe_refusal(cluster.store, caller, request, "Vic may not. Ask an admin.")
+    assert (record.action, record.details) == ("stack rm", "blog: Vic may not")
+
+
 def test_write_that_races_a_revocation_leaves_nothing(cluster: SmallCluster) -> None:
     ann, store = add_admin(cluster, "ann"), cluster.store
     attempts = requests.commit("r", lambda: store, api.Transaction, ann)
