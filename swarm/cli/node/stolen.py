@@ -9,6 +9,7 @@ import click
 from swarm import api
 from swarm.cli.cluster.ca import wait_for_rotation
 from swarm.cli.cluster.group import print_unlock_key
+from swarm.cli.framework.errors import print_warnings
 from swarm.client import Client
 from swarm.client.operations.roots import remove_stolen_node
 from swarm.model.units import blank_unprintable
@@ -48,11 +49,24 @@ def remove_stolen(
     if unlock_key := client.cluster.unlock_key():
         click.echo("\nThe unlock key is replaced. Managers that are down still need the old one.")
         print_unlock_key(unlock_key)
+    _warn_of_absent_managers(client)
     wait_for_rotation(client)
     click.echo(
         "\nThe rotation of the root has ended. Make a new backup with `swarmctl cluster backup`, "
         "and delete the older ones. They would bring back the stolen keys."
     )
+
+
+def _warn_of_absent_managers(client: Client) -> None:
+    for view in client.nodes.list():
+        if view.manager.reachability == api.REACHABILITY_UNREACHABLE:
+            name = blank_unprintable(view.node.description.hostname)
+            text = (
+                f"Manager {name} can't be reached, and still trusts the stolen machine. A thief "
+                "who reaches it first can take over the cluster. Keep the thief out of your "
+                f"network until it is back, or also run `swarmctl node rm --stolen {name}`."
+            )
+            print_warnings([text])
 
 
 def describe_removal(answer: api.RemoveStolenNodeResponse) -> list[str]:

@@ -38,9 +38,11 @@ from swarm.worker.runtime.port import TaskRun
 LOGINS = "/logins.json"
 STEP_RUNTIME = "/sandbox/runtime"
 
+# /etc/ssl and /etc/pki also hold the machine's private keys, so only their public parts are named.
 _MACHINE_PATHS = (
     "/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc/alternatives", "/etc/ld.so.cache",
-    "/etc/nsswitch.conf", "/etc/passwd", "/etc/group", "/etc/ssl", "/etc/pki",
+    "/etc/nsswitch.conf", "/etc/passwd", "/etc/group", "/etc/ssl/certs", "/etc/ssl/cert.pem",
+    "/etc/ssl/ca-bundle.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust", "/etc/pki/rpm-gpg",
     "/etc/ca-certificates", "/etc/crypto-policies", "/etc/docker/certs.d",
     "/etc/containers/certs.d", "/etc/containers/policy.json", "/etc/containers/registries.d",
     "/etc/containers/registries.conf.d",
