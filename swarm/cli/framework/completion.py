@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import CompletionItem
 
+from swarm.cli.framework.flags import BoolFlag
 from swarm.cli.framework.session import Session
-from swarm.client import SwarmError
+from swarm.client import SwarmError, contexts
 from swarm.model.stacks import RUN_LABEL, stack_of
 
 if TYPE_CHECKING:
     from swarm import api
-    from swarm.client import Client
     from swarm.client.client import Collection
 
 _TIMEOUT_S = 2.0
@@ -23,15 +23,27 @@ _TIMEOUT_S = 2.0
 SHELLS = ("bash", "fish", "zsh")
 
 # Maps a placeholder in a command's help to a function that lists its possible values.
-_NAMES: dict[str, Callable[[Client], Iterable[str]]] = {
-    "SERVICE": lambda c: [found.name for found in _annotations(c.services)],
-    "NODE": lambda c: [v.node.description.hostname for v in c.nodes.list(deadline_s=_TIMEOUT_S)],
-    "SECRET": lambda c: [found.name for found in _annotations(c.secrets)],
-    "CONFIG": lambda c: [found.name for found in _annotations(c.configs)],
-    "STACK": lambda c: filter(None, (stack_of(found.labels) for found in _annotations(c.services))),
-    "CONTAINER": lambda c: [a.name for a in _annotations(c.services) if RUN_LABEL in a.labels],
-    "VOLUME": lambda c: [found.name for found in c.volumes.list(deadline_s=_TIMEOUT_S).volumes],
-    "TARGET": lambda c: [found.name for found in c.backup_targets.list(deadline_s=_TIMEOUT_S)],
+_NAMES: dict[str, Callable[[Session], Iterable[str]]] = {
+    "SERVICE": lambda s: [found.name for found in _annotations(s.client.services)],
+    "NODE": lambda s: [
+        v.node.description.hostname for v in s.client.nodes.list(deadline_s=_TIMEOUT_S)
+    ],
+    "SECRET": lambda s: [found.name for found in _annotations(s.client.secrets)],
+    "CONFIG": lambda s: [found.name for found in _annotations(s.client.configs)],
+    "STACK": lambda s: filter(
+        None, (stack_of(found.labels) for found in _annotations(s.client.services))
+    ),
+    "CONTAINER": lambda s: [
+        a.name for a in _annotations(s.client.services) if RUN_LABEL in a.labels
+    ],
+    "VOLUME": lambda s: [
+        found.name for found in s.client.volumes.list(deadline_s=_TIMEOUT_S).volumes
+    ],
+    "TARGET": lambda s: [
+        found.name for found in s.client.backup_targets.list(deadline_s=_TIMEOUT_S)
+    ],
+    "USER": lambda s: [found.name for found in _annotations(s.client.users)],
+    "CONTEXT": lambda s: [contexts.DEFAULT, *contexts.list_names(s.environment)],
     "worker": lambda _: ("worker", "manager"),
     "bash": lambda _: SHELLS,
 }
@@ -45,6 +57,8 @@ _FLAGS = {
 def offer_names(command: click.Command) -> None:
     """Enable name completion for the command's parameters that refer to cluster objects."""
     for parameter in command.params:
+        if isinstance(parameter, BoolFlag):
+            parameter.is_flag = True  # Click would take the next word for the flag's value.
         words = _words_of(command, parameter)
         list_names = next((_NAMES[word] for word in _NAMES if word in words), None)
         if list_names is not None:
@@ -56,14 +70,14 @@ def _words_of(command: click.Command, parameter: click.Parameter) -> set[str]:
     if isinstance(parameter, click.Option):
         by_flag = {_FLAGS[name] for name in parameter.opts if name in _FLAGS}
         return by_flag | {parameter.type.name.upper()}
-    if command.name == "create":
+    if command.name == "create" and parameter.name != "reference":
         return set()  # There is nothing to complete when naming a new object.
     text = parameter.metavar or str(getattr(command, "usage", None) or "")
     return set(re.findall(r"[A-Za-z]+", text))
 
 
 def _complete_with(
-    parameter: click.Parameter, list_names: Callable[[Client], Iterable[str]]
+    parameter: click.Parameter, list_names: Callable[[Session], Iterable[str]]
 ) -> None:
     def complete(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         prefix, comma, start = incomplete.rpartition(",")
@@ -73,12 +87,12 @@ def _complete_with(
     parameter.shell_complete = complete
 
 
-def _fetch_names(ctx: click.Context, list_names: Callable[[Client], Iterable[str]]) -> list[str]:
+def _fetch_names(ctx: click.Context, list_names: Callable[[Session], Iterable[str]]) -> list[str]:
     """Fetch completion candidates. Return an empty list if the cluster is unreachable."""
     typed = ctx.find_root().params
     session = Session(tuple(typed.get("host") or ()), context=typed.get("context") or "")
     try:
-        return list(list_names(session.client))
+        return list(list_names(session))
     except SwarmError:
         return []
     finally:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 
 BASH = """
 eval "$(swarmctl completion bash)"
@@ -57,7 +57,7 @@ def test_bash_completes_verbs_flags_and_names(manager, swarmctl) -> None:
 def test_bash_completes_nodes(manager, cluster, swarmctl) -> None:
     names = sorted(view.node.description.hostname for view in cluster.nodes.values())
     assert names
-    assert bash("node", "update", "") == names
+    assert bash("node", "update", "") == bash("node", "rm", "--stolen", "") == names
 
 
 def test_bash_completes_containers(manager, cluster, swarmctl) -> None:
@@ -76,6 +76,16 @@ def test_bash_completes_volumes(manager_class, request, monkeypatch) -> None:
     monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: answer, raising=False)
     request.getfixturevalue("manager")
     assert bash("volume", "rm", "") == ["data", "rows"]
+
+
+def test_bash_completes_users_and_stacks(manager_class, request, monkeypatch, cluster) -> None:
+    answer = api.ListUsersResponse(users=[{"spec": {"annotations": {"name": "anna"}}}])
+    monkeypatch.setattr(manager_class, "ListUsers", lambda *_: answer, raising=False)
+    request.getfixturevalue("manager")
+    cluster.create(api.ServiceSpec(annotations={"name": "a_b", "labels": {STACK_LABEL: "a"}}))
+    assert bash("user", "token", "create", "") == ["anna"]
+    assert bash("stack", "rm", "") == ["a"]
+    assert bash("context", "use", "def") == ["default"]
 
 
 def test_completion_is_silent_without_a_daemon(monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
