@@ -337,6 +337,7 @@ class Exposure(_message.Message):
     BACKUP_PASSWORDS_FIELD_NUMBER: _builtins.int
     S3_KEYS_FIELD_NUMBER: _builtins.int
     REPOSITORIES_FIELD_NUMBER: _builtins.int
+    RESTORABLE_VOLUMES_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     TOKENS_FIELD_NUMBER: _builtins.int
     @_builtins.property
@@ -364,9 +365,11 @@ class Exposure(_message.Message):
         """The repositories for which a worker had a key, as "TARGET/NAME"."""
 
     @_builtins.property
-    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The volumes whose data is on the node."""
+    def restorable_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes whose data is on the node, with and without a backup."""
 
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The tokens that trust a root whose key the node knew, as "ID (USER)"."""
@@ -382,12 +385,13 @@ class Exposure(_message.Message):
         backup_passwords: _abc.Iterable[_builtins.str] | None = ...,
         s3_keys: _abc.Iterable[_builtins.str] | None = ...,
         repositories: _abc.Iterable[_builtins.str] | None = ...,
+        restorable_volumes: _abc.Iterable[_builtins.str] | None = ...,
         volumes: _abc.Iterable[_builtins.str] | None = ...,
         tokens: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_passwords", b"backup_passwords", "channels", b"channels", "configs", b"configs", "environments", b"environments", "registry_logins", b"registry_logins", "repositories", b"repositories", "s3_keys", b"s3_keys", "secrets", b"secrets", "tokens", b"tokens", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_passwords", b"backup_passwords", "channels", b"channels", "configs", b"configs", "environments", b"environments", "registry_logins", b"registry_logins", "repositories", b"repositories", "restorable_volumes", b"restorable_volumes", "s3_keys", b"s3_keys", "secrets", b"secrets", "tokens", b"tokens", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

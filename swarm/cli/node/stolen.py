@@ -24,7 +24,8 @@ _HEADINGS = {
     "backup_passwords": "Replace these backup targets, with a new location and password",
     "s3_keys": "Revoke the S3 keys of these backup targets",
     "repositories": "The node had keys that read and delete the backups in these repositories",
-    "volumes": "These volumes were on the node. Restore them with `swarmctl volume restore --lost`",
+    "restorable_volumes": "These volumes have backups. Restore each with `swarmctl volume restore`",
+    "volumes": "These volumes have no backup. Give each up with `swarmctl volume abandon`",
     "tokens": "Replace these tokens. The thief can pose as a manager to those who use them",
 }
 # `swarm.gateways.certificates` stores each HTTPS certificate and its key in such a config.

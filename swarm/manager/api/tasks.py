@@ -152,14 +152,15 @@ class TaskMethods(ControlRequests):
     def _missing_logs(self, tasks: Iterable[api.Task], answered: Collection[str]) -> list[str]:
         """Return a warning for each node that ran one of the tasks but didn't respond."""
         ran = {task.node_id for task in tasks if task.status.state > api.TASK_STATE_ASSIGNED}
-        nodes = [(node_id, self.store.node(node_id)) for node_id in sorted(ran)]
-        return [
-            "The logs of tasks on node "
-            f"{(node.description.hostname if node is not None else node_id)} are missing, "
-            "because the node can't be reached."
-            for node_id, node in nodes
-            if node_id not in answered
-        ]
+        nodes = [self.store.node(node_id) for node_id in sorted(ran.difference(answered))]
+        warnings = (
+            f"The logs of tasks on node {node.description.hostname} are missing, because the node "
+            "can't be reached."
+            if node is not None
+            else "The logs of some tasks are missing, because their node was removed."
+            for node in nodes
+        )
+        return list(dict.fromkeys(warnings))
 
 
 def _log_response(batch: api.LogBatch, *, is_unsorted: bool = False) -> api.ServiceLogsResponse:

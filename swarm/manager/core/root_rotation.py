@@ -38,7 +38,7 @@ def begin_rotation(
     view: View, create_root: CreateRoot, who: str, now_ns: int, *, force: bool
 ) -> api.Transaction:
     """Build the transaction of step 1, or raise InvalidRequest if it isn't safe."""
-    check_oldest_root(view, now_ns, force=force)
+    check_oldest_root(view, now_ns, "swarm ca --rotate --force", force=force)
     return objects.replace(with_new_root(view, create_root), who)
 
 
@@ -79,7 +79,9 @@ def is_leaving(view: View, node_id: str) -> bool:
     return is_manager and node.spec.role != api.NODE_ROLE_MANAGER
 
 
-def check_oldest_root(view: View, now_ns: int, *, force: bool, except_node_id: str = "") -> None:
+def check_oldest_root(
+    view: View, now_ns: int, forced_command: str, *, force: bool, except_node_id: str = ""
+) -> None:
     """Raise InvalidRequest if another rotation would lock out a node or a token.
 
     `force` allows that for tokens, and for workers that are down.
@@ -94,17 +96,19 @@ def check_oldest_root(view: View, now_ns: int, *, force: bool, except_node_id: s
             f"Node {join_names(needed)} has missed {FORMER_ROOTS_MAX} rotations, and another one "
             "would lock it out. Start that node, or remove it."
         )
-    names = [f"node {hostname_of(node)}" for node in nodes] + [
+    tokens = [
         f"token {token.id} of {user.spec.annotations.name}"
         for user in view.rows(api.User)
         for token in user.tokens
         if token.root_id == oldest_id and token.expires_at_ns > now_ns
     ]
-    if names and not force:
+    if (nodes or tokens) and not force:
+        names = [*(f"node {hostname_of(node)}" for node in nodes), *tokens]
+        steps = ["start each node"] * bool(nodes) + ["replace each token"] * bool(tokens)
         raise FailedPrecondition(
             f"Managers accept only the last {FORMER_ROOTS_MAX} former roots, so a new root would "
-            f"lock out {join_names(names, 20)}. Start such nodes, and replace such tokens. To lock "
-            "them out, run this command with swarmctl and add --force."
+            f"lock out {join_names(names, 20)}. To accept that and continue now, run "
+            f"`swarmctl {forced_command}`. To avoid it, first {' and '.join(steps)}."
         )
 
 

@@ -12,7 +12,7 @@ from swarm.manager.core import root_rotation
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import Row, by_node
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, node, resolve
+from swarm.manager.core.validate import ErrorCode, FailedPrecondition, InvalidRequest, node, resolve
 from swarm.manager.core.validate.cluster import require_cluster
 from swarm.manager.core.volumes import records
 from swarm.model.limits import STOLEN_NODES_MAX
@@ -62,9 +62,18 @@ def next_step(
     """Build the transaction that demotes a manager, or that removes a worker."""
     stolen = resolve.node(view, request.reference)
     record = _describe_node(view, stolen, now_ns)
+    is_manager = stolen.spec.role == api.NODE_ROLE_MANAGER
+    if is_manager and {*root_rotation.manager_ids(view)} == {stolen.id}:
+        raise FailedPrecondition(
+            f"Node {record.hostname} is your only manager, so it can't be removed. If it is gone, "
+            "run `swarmctl cluster restore` on another machine. Otherwise promote another node."
+        )
     if record.was_manager:
-        root_rotation.check_oldest_root(view, now_ns, force=request.force, except_node_id=stolen.id)
-    if stolen.spec.role == api.NODE_ROLE_MANAGER:
+        command = f"node rm --stolen --force {record.hostname}"
+        root_rotation.check_oldest_root(
+            view, now_ns, command, force=request.force, except_node_id=stolen.id
+        )
+    if is_manager:
         spec = copy_with(stolen.spec, role=api.NODE_ROLE_WORKER)
         return node.update(view, stolen.id, 0, spec, reachable_raft_ids, who)
     if record.was_manager:
@@ -107,7 +116,10 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
     services, secrets = old_rows(api.Service), old_rows(api.Secret)
     configs, targets = old_rows(api.Config), old_rows(api.BackupTarget)
     data = view.find(api.VolumeRecord, by_node, stolen.id)
-    exposure = api.Exposure(volumes=_sort_names(row.name for row in data))
+    exposure = api.Exposure(
+        restorable_volumes=_sort_names(row.name for row in data if row.backup.HasField("last")),
+        volumes=_sort_names(row.name for row in data if not row.backup.HasField("last")),
+    )
     if stolen.was_manager:
         exposure.channels.extend(_sort_names(row.name for row in old_rows(api.Channel)))
         exposure.backup_passwords.extend(_sort_names(row.name for row in targets))

@@ -111,6 +111,9 @@ def test_fifth_rotation_names_whom_it_would_lock_out(world: World) -> None:
     world.renew("m3")
     with pytest.raises(InvalidRequest, match=r"lock out node w2, token t1 of ci\."):
         world.rotate()
+    world.renew("w2")
+    with pytest.raises(InvalidRequest, match=r"--stolen --force m3`.* first replace each token\."):
+        world.steal("m3")
     world.rotate(force=True)
     assert [root.certificate_pem for root in world.cluster().former_roots] == b"5 4 3 2".split()
 
@@ -134,6 +137,13 @@ def test_stolen_manager_leaves_before_keys_are_replaced(world: World) -> None:
     )
 
 
+def test_only_manager_cannot_be_removed_as_stolen(world: World) -> None:
+    for raft_id in (2, 3):
+        world.change(world.member(raft_id), removed=True)
+    with pytest.raises(InvalidRequest, match="m1 is your only manager"):
+        world.steal("m1")
+
+
 def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
     for name, node_id in (("db", "w1"), ("web", "w2")):
         spec = api.ServiceSpec()
@@ -144,10 +154,15 @@ def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
         world.add(api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
         world.add(api.Task(id=name, service_id=name, revision=1, slot=1, node_id=node_id))
     world.add(api.VolumeRecord(id="r", name="data", node_id="w1", created=True))
+    world.add(api.VolumeRecord(id="s", name="saved", node_id="w1", backup={"last": {}}))
     world.steal("w1")
     assert not world.cluster().former_roots
     assert world.cluster().secrets.manager_token == "new token"
     assert not world.get(api.VolumeRecord, "r").abandoned
     assert stolen.find_exposure(world, stolen.find_record(world, "w1"), NOW_NS) == api.Exposure(
-        secrets=["db"], environments=["db"], registry_logins=["db"], volumes=["data"]
+        secrets=["db"],
+        environments=["db"],
+        registry_logins=["db"],
+        volumes=["data"],
+        restorable_volumes=["saved"],
     )

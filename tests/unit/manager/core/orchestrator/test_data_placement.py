@@ -228,7 +228,9 @@ def test_record_outlives_its_node(cluster) -> None:
     home = start(cluster, "db", with_volume(cluster))
     cluster.remove_node(home)
     cluster.obey()
-    assert f"volume data is on {home}, which was removed" in cluster.pending("db")
+    assert f"volume data is on {home}, which was removed. To start elsewhere" in cluster.pending(
+        "db"
+    )
 
 
 @pytest.mark.parametrize("case", ["same machine", "wrong key", "clone"])
