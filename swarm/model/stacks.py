@@ -47,6 +47,20 @@ def stack_of_name(name: str) -> str:
     return stack if underscore else ""
 
 
+def owns_stack(user: api.User, stack: str) -> bool:
+    """Return True if the stack is one of the user's. "" is no stack, and belongs to nobody."""
+    if not stack or "_" in stack:
+        return False
+    return any(
+        stack.startswith(own[:-1]) if own.endswith("*") else stack == own
+        for own in user.spec.stacks
+    )
+
+
+def stack_of_annotations(annotations: api.Annotations) -> str:
+    return stack_of(annotations.labels) or stack_of_name(annotations.name)
+
+
 def project_of(spec: api.ServiceSpec) -> str:
     """Return the stack of a service, or the project of a container that Docker Compose created."""
     project = spec.task.container.labels.get(PROJECT_LABEL, "")

@@ -119,7 +119,7 @@ def test_taken_service_name_gives_dockers_error(docker: Docker) -> None:
 def test_a_service_without_a_name_is_given_one(docker: Docker) -> None:
     service_id = docker.do("service", "create", "--detach", "--no-resolve-image", "swarm/demo")
     name = docker.do("service", "inspect", "--format={{.Spec.Name}}", service_id)
-    assert "_" in name
+    assert "-" in name
     docker.do("service", "rm", name)
 
 

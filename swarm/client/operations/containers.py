@@ -12,10 +12,11 @@ from itertools import chain
 from signal import SIGKILL
 
 from swarm import api
-from swarm.client import Client, NotFoundError, RefusedError, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.deployment_monitor import describe_lost_task
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
+from swarm.client.operations.pruning import find_deployer, may_prune
 from swarm.client.operations.runs import watch_container
 from swarm.client.operations.service_states import await_change, watch_changes
 from swarm.model.containers import Container
@@ -132,18 +133,17 @@ def _await_end(client: Client, service_id: str, task_ids: Collection[str]) -> li
 def prune_containers(client: Client, filters: Filters = NO_FILTERS) -> list[Container]:
     """Remove the stopped containers that match the filters, and return them."""
     should_prune = matcher(client, "prune", filters)
+    deployer = find_deployer(client)
     chosen = [
         container
         for container in list_containers(client)
         if container.stays_stopped
+        and may_prune(deployer, container.spec.annotations)
         and should_prune(Prunable(container.service.meta.created_at_ns, container.labels))
     ]
-    removed: list[Container] = []
     for container in chosen:
-        with suppress(RefusedError):  # A deployer prunes only the containers of their own stacks.
-            remove_if_exists(client, container.service.id)
-            removed.append(container)
-    return removed
+        remove_if_exists(client, container.service.id)
+    return chosen
 
 
 def remove_if_exists(client: Client, service_id: str) -> None:

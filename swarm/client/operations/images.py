@@ -10,6 +10,7 @@ from typing import IO
 from swarm import api
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.filters import NO_FILTERS, Filters, NamedImage, Prunable, matcher
+from swarm.client.operations.pruning import find_deployer, may_prune_image
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import Json
 
@@ -45,12 +46,14 @@ def prune_images(
     Tagged images are removed only if `every` is True.
     """
     request = api.PruneImagesRequest(all=every)
-    if filters:
-        should_prune = matcher(client, "prune", filters)
+    should_prune = matcher(client, "prune", filters)
+    deployer = find_deployer(client)
+    if filters or deployer is not None:
         request.image_ids.extend(
             row.id
             for row in client.images.list()
             if should_prune(Prunable(row.created_at_ns, row.labels))
+            and may_prune_image(deployer, row)
         )
         if not request.image_ids:
             return api.PruneImagesResponse()  # An empty list would mean "all images".

@@ -25,8 +25,8 @@ _DIGITS = r"([0-9]+)"
 
 
 def random_name() -> str:
-    """Return a random Docker-style service name, such as "brave_hopper"."""
-    return f"{random.choice(_ADJECTIVES)}_{random.choice(_PEOPLE)}"
+    """Return a name such as "brave-hopper". Docker's "brave_hopper" would be in a stack "brave"."""
+    return f"{random.choice(_ADJECTIVES)}-{random.choice(_PEOPLE)}"
 
 
 def hostnames(client: Client) -> dict[str, str]:

@@ -9,11 +9,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from swarm import api
-from swarm.client import Client, InUseError, NotFoundError, RefusedError, SwarmError
+from swarm.client import Client, InUseError, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import IsServiceError, find_container, list_containers
 from swarm.client.operations.convergence import wait_for_service
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.names import natural_key
+from swarm.client.operations.pruning import find_deployer, may_prune
 from swarm.client.operations.runs import watch_container
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.network import find_address, members_to_json, network_to_json
@@ -50,14 +51,16 @@ def inspect_network(client: Client, reference: str, *, verbose: bool = False) ->
 def prune_networks(client: Client, filters: Filters = NO_FILTERS) -> list[str]:
     """Remove the unused networks that match the filters, and return their names."""
     should_prune = matcher(client, "prune", filters)
+    deployer = find_deployer(client)
     names: list[str] = []
     for unused in find_networks(client, {"dangling": ["true"]}):
-        if should_prune(Prunable(unused.meta.created_at_ns, unused.spec.annotations.labels)):
+        annotations = unused.spec.annotations
+        is_chosen = should_prune(Prunable(unused.meta.created_at_ns, annotations.labels))
+        if is_chosen and may_prune(deployer, annotations):
             # A network that looks unused may still be in use by a service that is mid-update.
-            # A deployer prunes only the networks of their own stacks.
-            with suppress(InUseError, NotFoundError, RefusedError):
+            with suppress(InUseError, NotFoundError):
                 client.networks.remove(unused.id)
-                names.append(unused.spec.annotations.name)
+                names.append(annotations.name)
     return names
 
 

@@ -16,6 +16,7 @@ from typing import IO
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import build_requests
+from swarm.client.operations.pruning import find_deployer
 from swarm.gateways.engine_api.protocol import Request, Route, Stream, UnsupportedError, json_line
 from swarm.images import dockerfile
 from swarm.images.archives import UnusableArchive, copy_as_root, open_archive, read_file
@@ -171,10 +172,11 @@ def _report_image(image: api.Image, settings: api.BuildSettings, *, quiet: bool)
 def _prune_cache(request: Request) -> Json:
     """Prune the nodes' build caches.
 
-    A cache can't be pruned selectively, so nothing is removed if the request has filters.
+    A cache can't be pruned selectively, so nothing is removed if the request has filters. Nor
+    is it for a deployer, because a refusal would end `docker system prune` with an error.
     """
     freed_bytes = 0
-    if not request.filters:
+    if not request.filters and find_deployer(request.client) is None:
         only_caches = api.PruneImagesRequest(all=request.get_bool("all"), only_caches=True)
         freed_bytes = request.client.images.prune(only_caches).reclaimed_bytes
     return {"CachesDeleted": None, "SpaceReclaimed": freed_bytes}

@@ -16,6 +16,9 @@ from swarm.model.docker.json_values import Json, get_object, get_text
 from swarm.model.docker.preserve_fields import merge_cluster_spec
 from swarm.model.messages import copy_with
 
+# `docker swarm join-token` can't be refused, because other commands send the same request.
+_PLACEHOLDER = "only-admins-see-join-tokens"
+
 
 def _init_swarm(request: Request) -> str:
     client, init = request.client, init_request_from_json(request.body)
@@ -53,7 +56,7 @@ def _unlock_swarm(request: Request) -> None:
 
 def _inspect_swarm(request: Request) -> Json:
     view = request.client.cluster.get()
-    tokens = api.JoinTokensResponse()
+    tokens = api.JoinTokensResponse(worker=_PLACEHOLDER, manager=_PLACEHOLDER)
     if request.client.users.get_caller().user.spec.role == api.USER_ROLE_ADMIN:
         tokens = request.client.cluster.join_tokens()
     shown = cluster_to_json(view.cluster, tls_info_to_json(view.cluster.root_certificate_pem))

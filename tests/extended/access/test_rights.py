@@ -194,7 +194,7 @@ def test_one_string_is_enough_for_a_stack(cluster: Cluster, deployer: User, view
         assert "Swarm: active" in docker.do("info")
         docker.do("stack", "deploy", "-c", f"{deployer.home}/compose.yml", "shop")
         until(lambda: "version 2" in docker.do("service", "logs", "shop_web"))
-        assert json.load(docker.get("/swarm"))["JoinTokens"]["Worker"] == ""
+        assert json.load(docker.get("/swarm"))["JoinTokens"]["Worker"].startswith("only-admins")
         docker.do("stack", "rm", "shop")
     deployer.run("compose -p shop up -q -d")
     deployer.run("compose -p shop down -v")

@@ -258,6 +258,9 @@ class Manager(ControlServicer, DaemonServicer):
         self.cluster.bump(self.cluster.cluster.meta)
         return api.UpdateClusterResponse()
 
+    def GetCaller(self, request: Any, context: Any) -> Any:
+        return api.GetCallerResponse(user={"spec": {"role": api.USER_ROLE_ADMIN}})
+
     def JoinTokens(self, request: Any, context: Any) -> Any:
         self._enter("JoinTokens", request, context)
         worker = "SWMTKN-1-d-new" if request.rotate_worker else "SWMTKN-1-d-w"

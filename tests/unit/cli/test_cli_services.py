@@ -52,7 +52,7 @@ def test_quiet_prints_no_progress(manager, cluster, swarmctl) -> None:
 def test_a_service_without_a_name_gets_one(manager, cluster, swarmctl) -> None:
     swarmctl("service", "create", "-d", "nginx")
     (service,) = cluster.services.values()
-    assert "_" in service.name
+    assert "-" in service.name
 
 
 def test_everything_after_the_image_is_the_command(manager, cluster, swarmctl) -> None:

@@ -84,3 +84,32 @@ def test_df_shows_stacks_and_names_a_silent_node(
     ]
     assert done.code == 1
     assert "n2 (it is down)" in done.err
+
+
+def test_deployer_prunes_only_own_objects(
+    manager_class, monkeypatch, request, cluster, swarmctl
+) -> None:
+    user = {"annotations": {"name": "ci"}, "role": api.USER_ROLE_DEPLOYER, "stacks": ["shop"]}
+    images = [
+        api.Image(id="own", who="ci for anna", names=["shop/web:1"]),
+        api.Image(id="shared", who="ci", names=["shop/web:2", "bank/web:1"]),
+        api.Image(id="foreign", who="root"),
+    ]
+    asked = []
+    answers = {
+        "GetCaller": lambda *_: api.GetCallerResponse(user={"spec": user}),
+        "ListImages": lambda *_: api.ListImagesResponse(images=images),
+        "PruneImages": lambda _, one, __: asked.extend(one.image_ids) or api.PruneImagesResponse(),
+    }
+    for method, answer in answers.items():
+        monkeypatch.setattr(manager_class, method, answer)
+    request.getfixturevalue("manager")
+    for name in ("shop_old", "bank_old"):
+        swarmctl("run", "-d", "--name", name, "demo:1")
+        cluster.networks[name] = api.Network(id=name, spec={"annotations": {"name": name}})
+    for task in cluster.tasks.values():
+        task.status.state = api.TASK_STATE_FAILED
+    done = swarmctl("system", "prune", "-af")
+    assert (done.code, asked) == (0, ["own"]), done.err
+    assert [service.name for service in cluster.services.values()] == ["bank_old"]
+    assert {"shop_old", "bank_old"} & set(cluster.networks) == {"bank_old"}

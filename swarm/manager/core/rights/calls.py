@@ -13,8 +13,6 @@ from google.protobuf.message import Message
 from swarm import api
 from swarm.manager.core.rights.callers import is_admin
 from swarm.manager.core.rights.ownership import (
-    owns_stack,
-    stack_of_annotations,
     stack_of_image_name,
     stack_of_row,
     stack_of_service_name,
@@ -33,6 +31,7 @@ from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.isolation import confines_nothing
 from swarm.model.reference import scope_build_digest
+from swarm.model.stacks import owns_stack, stack_of_annotations
 from swarm.model.users import action_of, role_name
 from swarm.model.volumes import describe_volume
 
@@ -52,7 +51,7 @@ _METHODS_BY_ROLE = {
         TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
         ResolveImages BuildImage CheckRegistryAccess
         CreateVolume RemoveVolumeDefinition RemoveVolumes ChooseVolumes CreateTransfer
-        CancelTransfer
+        CancelTransfer ListBackupTargets
         Attach ReadFiles WriteFiles ReadRoot CommitContainer ListProcesses
         StartContainer StopContainer KillContainer
     """,
@@ -61,7 +60,7 @@ _METHODS_BY_ROLE = {
         RotateRoot RemoveStolenNode
         CreateUser GetUser ListUsers UpdateUser RemoveUser CreateToken RemoveToken
         CreateChannel GetChannel ListChannels RemoveChannel TestChannel
-        CreateBackupTarget ListBackupTargets RemoveBackupTarget
+        CreateBackupTarget RemoveBackupTarget
         UpdateRegistry CreateRegistryCertificate
     """,
 }

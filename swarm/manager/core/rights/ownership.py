@@ -8,7 +8,7 @@ from swarm.manager.core.store import StoreObject, View
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, by_granted_stack, by_volume_name
 from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.model.limits import NAME_LENGTH_MAX
-from swarm.model.stacks import project_of, stack_of, stack_of_name
+from swarm.model.stacks import owns_stack, project_of, stack_of, stack_of_annotations, stack_of_name
 from swarm.model.volumes import VOLUME_NAME, is_anonymous_name
 
 
@@ -19,25 +19,11 @@ class RowChange(NamedTuple):
     new: StoreObject | None
 
 
-def owns_stack(user: api.User, stack: str) -> bool:
-    """Return True if the stack is one of the user's. "" is no stack, and belongs to nobody."""
-    if not stack or "_" in stack:
-        return False
-    return any(
-        stack.startswith(own[:-1]) if own.endswith("*") else stack == own
-        for own in user.spec.stacks
-    )
-
-
 def users_of_stack(view: View, stack: str) -> Iterator[api.User]:
     """Yield the users who have this stack, by its name or by a prefix."""
     prefixes = (f"{stack[:end]}*" for end in range(1, min(len(stack), NAME_LENGTH_MAX) + 1))
     for key in (stack, *prefixes):
         yield from view.find(api.User, by_granted_stack, key)
-
-
-def stack_of_annotations(annotations: api.Annotations) -> str:
-    return stack_of(annotations.labels) or stack_of_name(annotations.name)
 
 
 def stack_of_service(view: View, service_id: str, revision: int = 0) -> str:

@@ -3,8 +3,8 @@
 from typing import NamedTuple
 
 from swarm import api
-from swarm.manager.core.rights.ownership import owns_stack
 from swarm.manager.core.validate.errors import Refused
+from swarm.model.stacks import owns_stack
 
 ASK_ADMIN = "Ask an admin to do it."
 
@@ -32,12 +32,23 @@ def require_stack(user: api.User, stack: str, action: str) -> None:
 
 
 def describe_foreign(user: api.User, stack: str, action: str) -> Excess:
-    owner = f"stack {stack}" if stack else "no stack"
+    if not action.endswith(f" stack {stack}"):
+        action += f", which belongs to {f'stack {stack}' if stack else 'no stack'}"
+    if not user.spec.stacks:
+        return Excess(action, "Ask an admin for the stack.")
     own = ", ".join(user.spec.stacks)
-    if not own:
-        return Excess(f"{action}, which belongs to {owner}", "Ask an admin for the stack.")
-    example = user.spec.stacks[0].replace("*", "1")
-    return Excess(
-        f"{action}, which belongs to {owner}",
-        f"Use the objects of {own}, whose names begin like {example}_, or ask an admin.",
-    )
+    return Excess(action, f"Use one of your stacks ({own}), or ask an admin.")
+
+
+def refuse_name(user: api.User, subject: str, *, is_service: bool) -> Refused:
+    """Return the refusal of a new object whose name is in none of the user's stacks."""
+    stack = example_stack(user)
+    remedy = f"Give it a name that begins with {stack}_."
+    if is_service:
+        remedy = f"Add `--name {stack}_NAME`, and `--network` with a network of {stack} or `none`."
+    return refuse(user, f"create {subject}, because that name is outside the user's stacks", remedy)
+
+
+def example_stack(user: api.User) -> str:
+    """Return a stack of the user. A whole name is a better example than a prefix such as pr-*."""
+    return min(user.spec.stacks, key=lambda own: "*" in own, default="STACK").replace("*", "1")

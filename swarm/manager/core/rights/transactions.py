@@ -8,16 +8,20 @@ from swarm.manager.core.rights.ownership import (
     RowChange,
     changed_image_names,
     check_not_nested,
-    owns_stack,
     row_changes,
-    stack_of_annotations,
     stack_of_image_name,
     stack_of_row,
     stack_of_service,
     stack_of_service_name,
     stack_of_volume,
 )
-from swarm.manager.core.rights.refusals import ask_for, refuse, require_stack
+from swarm.manager.core.rights.refusals import (
+    ask_for,
+    example_stack,
+    refuse,
+    refuse_name,
+    require_stack,
+)
 from swarm.manager.core.rights.specs import Subject, find_excess
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import by_image
@@ -26,7 +30,7 @@ from swarm.manager.core.validate.registry import without_address
 from swarm.manager.core.volumes.groups import group_of
 from swarm.model.reference import image_key
 from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
-from swarm.model.stacks import stack_of_name
+from swarm.model.stacks import owns_stack, stack_of_annotations, stack_of_name
 from swarm.model.tasks import is_terminal
 from swarm.model.volumes import describe_volume, is_anonymous_name
 
@@ -123,6 +127,8 @@ def _check_spec(
     stack = stack_of_annotations(new)
     # An object keeps the name that an admin has given it, even without the stack's prefix.
     if old is None or (old.name, stack_of_annotations(old)) != (new.name, stack):
+        if old is None and user.spec.stacks and not owns_stack(user, stack):
+            raise refuse_name(user, subject.name, is_service=isinstance(spec, api.ServiceSpec))
         require_stack(user, stack, f"write {subject.name}")
         if stack_of_name(new.name) != stack:
             action = f"put {subject.name} into stack {stack}"
@@ -188,7 +194,7 @@ def check_image_name(view: View, user: api.User, name: str) -> None:
     """
     action = f"use the image name {name}"
     if not owns_stack(user, stack_of_image_name(view, name)):
-        example = next(iter(user.spec.stacks), "STACK").replace("*", "1")
+        example = example_stack(user)
         remedy = f"Use a name such as {example}/web, or {ask_for(user, '--stack-add STACK')}"
         raise refuse(user, action, remedy)
     repository = name.rpartition(":")[0] or name

@@ -11,8 +11,6 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.rights.ownership import (
-    owns_stack,
-    stack_of_annotations,
     stack_of_row,
     stack_of_service,
     stack_of_service_name,
@@ -22,6 +20,7 @@ from swarm.manager.core.store import View
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 from swarm.model.messages import copy_with
 from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
+from swarm.model.stacks import owns_stack, stack_of_annotations
 
 # The work pauses after this many items of a list, which take a few milliseconds.
 _ITEMS_PER_TURN = 100
@@ -92,6 +91,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Volume: "name node_id driver created_at_ns labels in_use hostname id meta status is_lost",
     api.TransferView: "transfer hostname to_hostname services progress",
     api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",
+    api.BackupTarget: "id meta name",
     api.ClusterView: "cluster managers nodes leader_node_id",
     api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network",
     api.NodeView: "node manager volumes_to_move",

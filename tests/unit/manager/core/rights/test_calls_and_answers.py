@@ -9,6 +9,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from swarm import api
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.client.operations.names import random_name
 from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.views import task_view
@@ -255,3 +256,19 @@ def test_long_list_is_hidden_in_turns(cluster: StacksWithUsers) -> None:
     turns = rights.hide_fields(cluster.store, cluster.user_of(cluster.viewer), answer)
     assert [str(answer).count(MARKER) for _ in turns] == [150, 50]
     assert MARKER not in str(answer)
+
+
+def test_deployer_sees_only_names_of_backup_targets(cluster: StacksWithUsers) -> None:
+    call(cluster, api.ListBackupTargetsRequest())
+    answer = api.ListBackupTargetsResponse(backup_targets=[{"name": "far", "location": MARKER}])
+    assert cluster.show(cluster.deployer, answer).backup_targets == [api.BackupTarget(name="far")]
+
+
+def test_refusal_says_which_name_to_use(cluster: StacksWithUsers) -> None:
+    with pytest.raises(Refused, match=r"change stack blog\. Use one of your stacks \(shop"):
+        call(cluster, stack_request("blog"))
+    row = api.ServiceRevision(id="s.1", service_id="s", revision=1)
+    row.spec.annotations.name = random_name()
+    assert not ownership.stack_of_row(cluster.store, row)
+    with pytest.raises(Refused, match="Add `--name shop_NAME`, and `--network`"):
+        cluster.write(cluster.deployer, lambda: objects.create(row, ""))
