@@ -1,10 +1,12 @@
 """Tests for the two steps of a rotation, and for the removal of a stolen node."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from swarm import api
+from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.core import audit, root_rotation
 from swarm.manager.core.attention.problems import problems_of_cluster
 from swarm.manager.core.store import Draft, Store
@@ -166,3 +168,13 @@ def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
         volumes=["data"],
         restorable_volumes=["saved"],
     )
+
+
+def test_logs_say_once_that_nodes_were_removed(world: World) -> None:
+    world.steal("w1")
+    world.steal("w2")
+    status = api.TaskStatus(state=api.TASK_STATE_RUNNING)
+    tasks = [api.Task(node_id=name, status=status) for name in ("w1", "w2")]
+    assert TaskMethods._missing_logs(Mock(store=world), tasks, ()) == [
+        "The logs of some tasks are missing, because their node was removed."
+    ]
