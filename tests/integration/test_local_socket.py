@@ -11,7 +11,7 @@ import pytest
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub as Stub
-from swarm.manager.api.authorization import caller_of
+from swarm.manager.api.authorization import peer_of
 from swarm.node.local_socket import LocalSocket
 from swarm.security.certificates import Role
 from swarm.security.tls import local_server_credentials
@@ -20,7 +20,7 @@ from tests.support.waiting import WAIT_S
 
 class SaysWho(DaemonServicer):
     async def Info(self, request, context):
-        caller = caller_of(context)
+        caller = peer_of(context)
         assert caller.role is Role.LOCAL
         return api.InfoResponse(hostname=caller.who, error="x" * 300_000)
 
