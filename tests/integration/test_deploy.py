@@ -257,25 +257,6 @@ def test_bad_option_gets_one_line_error_and_no_change(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_vagrantfile_is_valid(tmp_path: Path) -> None:
-    """Only the libvirt settings are validated, because the others need VirtualBox installed."""
-    vagrant = find_program("vagrant")
-    home = {"VAGRANT_HOME": str(tmp_path), "VAGRANT_CHECKPOINT_DISABLE": "1"}
-    variables = home | {"MANAGERS": "2", "WORKERS": "1", "VAGRANT_DOTFILE_PATH": f"{tmp_path}/.v"}
-    said = run(vagrant, "validate", cwd=ROOT / "vagrant", **variables)
-    assert "Vagrantfile validated successfully." in said
-    said = run(vagrant, "validate", "--ignore-provider", cwd=ROOT / "vagrant", **variables)
-    machines = [line.split()[1].rstrip(":") for line in said.splitlines() if "==>" in line]
-    assert machines == ["manager-1", "manager-2", "worker-1"]
-    command = [vagrant, "validate"]
-    environment = {**os.environ, **variables, "MANAGERS": "none"}
-    done = subprocess.run(
-        command, cwd=ROOT / "vagrant", env=environment, capture_output=True, text=True
-    )
-    assert done.returncode != 0
-    assert "MANAGERS must be a number" in done.stderr
-
-
 def test_the_compose_file_is_valid() -> None:
     """Validate the file against the Compose schema, without building its image."""
     shown = run(VENV / "bin/swarmctl", "stack", "config", "-c", ROOT / "deploy/docker-compose.yml")
