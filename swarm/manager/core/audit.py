@@ -11,13 +11,14 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.rights import is_admin, stacks_named_by
-from swarm.manager.core.rights.ownership import RowChange, owns_stack, row_changes, stacks_of_change
+from swarm.manager.core.rights.ownership import RowChange, row_changes, stacks_of_change
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.validate import InvalidRequest, containers, resolve
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
 from swarm.model.modes import replicas_in
+from swarm.model.stacks import owns_stack
 from swarm.model.units import blank_unprintable
 from swarm.model.users import action_of, describe_rights
 from swarm.security.redaction import redact_tokens

@@ -24,6 +24,8 @@ class AccessInvariants:
         self._user_by_name: dict[str, api.UserSpec] = {}
         # The service id and number of each revision by a deployer without host access.
         self._confined: set[tuple[str, int]] = set()
+        # The mirror lacks the revisions that earlier transactions of the same entry have written.
+        self._stack_by_revision: dict[tuple[str, int], str] = {}
 
     def before_entry(
         self, changes: Sequence[StoreChange], effects: Iterable[tuple[str, int]]
@@ -34,6 +36,9 @@ class AccessInvariants:
             for change in made:
                 if team == TEAM and name != "root":
                     self._check_change(name, change)
+                if isinstance(row := change.new, api.ServiceRevision):
+                    stack = row.spec.annotations.labels.get(STACK_LABEL, "no stack")
+                    self._stack_by_revision[row.service_id, row.revision] = stack
                 if isinstance(user := change.row, api.User):
                     self._user_by_name.pop(user.spec.annotations.name, None)
                     if change.new is not None and user.tokens:
@@ -68,7 +73,7 @@ class AccessInvariants:
             case api.ServiceRevision() if is_new:
                 return row.spec.annotations.labels[STACK_LABEL]
             case api.Service() if not is_new:
-                return self._mirror.spec_of(row).annotations.labels[STACK_LABEL]
+                return self._stack_by_revision[row.id, row.revision]
             case api.Service() | api.ServiceRevision() | None:
                 return None
             case _:

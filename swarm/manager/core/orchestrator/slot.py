@@ -448,9 +448,13 @@ def _stopped_at_ns(ctx: PassContext, task: api.Task) -> float:
 def _covers_update(
     ctx: PassContext, config: api.UpdateConfig, old: api.Task, current: api.Task
 ) -> bool:
-    """Return True if a start-first update keeps `old` running until `current` has started."""
+    """Return True if a start-first update keeps `old` running until `current` has started.
+
+    A task that is held at READY would never start, and would only take the room of `current`.
+    """
     return (
         config.order == api.UPDATE_ORDER_START_FIRST
+        and old.desired_state == api.TASK_STATE_RUNNING
         and not old.outgoing
         and old.revision != current.revision
         and not never_assigned(old)

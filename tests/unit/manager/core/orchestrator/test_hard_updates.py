@@ -46,6 +46,16 @@ def test_start_first_updates_in_a_row_keep_one_old_task(cluster):
     assert live[0].id == first.id
 
 
+def test_start_first_stops_an_old_task_that_waits_to_start(cluster):
+    start(cluster)
+    (first,) = cluster.running("web")
+    cluster.report(first, api.TASK_STATE_FAILED)
+    (waiting,) = cluster.live("web")
+    assert waiting.desired_state == api.TASK_STATE_READY
+    update(cluster, "nginx:2")
+    assert [task.revision for task in cluster.live("web")] == [2]
+
+
 def test_an_update_does_not_wait_for_a_workers_clock(cluster):
     start(cluster, replicas=2)
     spec = cluster.spec(replicas=2, image="nginx:2")
