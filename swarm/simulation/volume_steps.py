@@ -75,7 +75,8 @@ class StepRunner:
             case "back_up":
                 yield from self._back_up(step, result.backup)
             case "download":
-                backup = self._cluster.backups[step.download.backup.id]
+                if (backup := self._cluster.backups.get(step.download.backup.id)) is None:
+                    raise _StepFailed("the repository has no such backup")
                 pairs = zip(step.volumes, step.download.sources, strict=True)
                 yield from self._stage(self, step, {name: backup[old] for name, old in pairs})
             case "send":
