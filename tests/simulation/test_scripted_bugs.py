@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import deepcopy
+from unittest.mock import patch
 
 import pytest
 
 from swarm import api
+from swarm.manager.core.validate.transfers import new_move
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
+from swarm.simulation import transfers, volume_steps
 from swarm.simulation.cluster import Cluster
 from swarm.simulation.containers import BROKEN_IMAGE
 from swarm.simulation.control import Steps
@@ -22,7 +25,7 @@ from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
-from tests.support.planted_bugs import BUGS, CONVERGES, OVERLAP, PAUSED
+from tests.support.planted_bugs import BUGS, CONVERGES, MOVED, OVERLAP, PAUSED
 
 SECOND_NS = 1_000_000_000
 
@@ -139,6 +142,21 @@ def publish_port_on_two_addresses(cluster: Cluster, user: Client) -> Steps:
     yield from await_convergence(cluster)
 
 
+def move_while_copies_fail(cluster: Cluster, user: Client) -> Steps:
+    """Move a database's volumes, although no copy can reach the other node."""
+    yield from user.create_service(transfers._new_spec("ledger", "ledger-data", read_only=False))
+    yield 2.0
+    leader = cluster.leader()
+    assert leader is not None
+    [record] = leader.store.rows(api.VolumeRecord)
+    failure = volume_steps._StepFailed("connection reset")
+    with patch.object(volume_steps.StepRunner, "_send", side_effect=failure):
+        yield from transfers.TransferUser(cluster)._start(
+            new_move, api.TRANSFER_KIND_MOVE, record, ""
+        )
+        yield 5.0
+
+
 # Maps each planted bug to its script and the invariant that it must violate.
 SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
@@ -147,6 +165,7 @@ SCRIPTS: dict[str, tuple[Script, str]] = {
     "failed-save-forgotten": (start_task_while_disks_are_full, CONVERGES),
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
     "shared-port-mixed": (publish_port_on_two_addresses, CONVERGES),
+    "failed-step-ignored": (move_while_copies_fail, MOVED),
 }
 
 

@@ -270,7 +270,6 @@ BUGS = {
     "download-not-awaited": Bug(COMPLETE, needs="transfers"),
     "move-not-recorded": Bug(WITH_DATA, CONVERGES, needs="transfers"),
     "cancelled-move-holds-tasks": Bug(CONVERGES, needs="transfers"),
-    "failed-step-ignored": Bug(MOVED, COMPLETE, needs="transfers"),
     "transfers-overlap": Bug(
         "a volume or repository has one transfer at a time", needs="transfers"
     ),
