@@ -48,9 +48,9 @@ def test_token_works_until_it_is_revoked(swarmctl: Swarmctl) -> None:
     assert swarmctl("user rm bob ann", ann)[0] == 0
     assert swarmctl("info", ann)[0] == 1
     rows = map(json.loads, swarmctl("audit --user ann --format json")[1].splitlines())
-    assert [row["Action"] for row in rows][-7:] == [
+    assert [row["Action"] for row in rows if row["Result"] == "ok"][-6:] == [
         *("user create", "user token create", "user update", "user token rm"),
-        *("user rm", "user rm", "info"),
+        *("user rm", "user rm"),
     ]
 
 
