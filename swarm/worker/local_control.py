@@ -24,6 +24,7 @@ from swarm.model.local_calls import CONTROL_SOCKET
 from swarm.model.networks import predefined_networks
 from swarm.model.tasks import container_name_of, is_desired_running
 from swarm.model.units import ellipsis
+from swarm.security.roles import Peer, local_peer
 from swarm.worker.agent import error_text
 from swarm.worker.attach import Call, execute
 from swarm.worker.contents import list_processes
@@ -246,9 +247,9 @@ class _IncomingCall:
 
 
 @asynccontextmanager
-async def _report_runtime_errors(context: Context, *_: Any) -> AsyncGenerator[None]:
+async def _report_runtime_errors(context: Context, *_: Any) -> AsyncGenerator[Peer]:
     try:
-        yield
+        yield local_peer()
     except (RuntimeFailed, RuntimeRefused) as error:
         await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
 
