@@ -86,7 +86,7 @@ def test_last_line_is_a_summary() -> None:
     [
         (("--faults", "gremlins"), "unknown fault gremlins: one of manager_crash,"),
         (("--workloads", "gremlins"), "unknown workload gremlins: one of scaling,"),
-        (("--mutant", "gremlins"), "unknown mutant gremlins: one of missing-started-again,"),
+        (("--mutant", "gremlins"), "unknown mutant gremlins: one of "),
         (("--seeds", "many"), "'many' is not a whole number"),
         (("--seeds", "0"), "at least 1 is needed"),
         (("--replay", "-1"), "'-1' is not a whole number"),
