@@ -226,8 +226,8 @@ def _lifetime_ns(expiry: int | None) -> int:
 
 
 def _print_token(text: str) -> None:
+    click.echo("Keep this token secret. It is shown only once. Use it as SWARM_TOKEN:", err=True)
     click.echo(text)
-    click.echo("Keep this token secret. It is shown only once. Use it as SWARM_TOKEN.", err=True)
 
 
 def _change_list(

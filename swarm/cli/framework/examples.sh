@@ -396,6 +396,7 @@ swarmctl user token ls
 swarmctl user token rm $(swarmctl user token ls --quiet shop-ci)
 # Print another token, which lasts a month
 swarmctl user token create --expiry 720h --description laptop shop-ci
+
 # Save a token, and give its cluster a name
 echo "$TOKEN" | swarmctl context create office --token-stdin
 # Control this cluster from now on
