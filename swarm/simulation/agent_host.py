@@ -18,7 +18,7 @@ from swarm.simulation.roots import can_verify
 from swarm.simulation.violation import Violation
 from swarm.simulation.volume_steps import StepRunner
 from swarm.worker.core import effects, events
-from swarm.worker.core.state_machine import AgentCore
+from swarm.worker.core.state_machine import AgentConfig, AgentCore
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -158,7 +158,7 @@ class AgentHost(Restartable):
     def start(self, description: api.NodeDescription) -> None:
         self.epoch += 1
         rng = self.cluster.streams.of(f"agent/{self.name}/{self.epoch}")
-        self.core = AgentCore(self.name, rng)
+        self.core = AgentCore(self.name, rng, AgentConfig(scale=self.cluster.scenario.scale))
         self._position = (0, 0)
         self.cluster.note(self.name, "agent starts")
         self.submit(

@@ -93,6 +93,7 @@ class ManagerHost(Restartable):
             nonce=streams.of(f"nonce/{incarnation}").randbytes(8),
             timing=cluster.timing,
             budget=cluster.scenario.budget,
+            scale=cluster.scenario.scale,
         )
         self.core.observer = functools.partial(cluster.invariants.on_applied, self)
         cluster.invariants.on_start(self, hard_state)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from swarm.manager.core.reconciler import Budget
 from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
+from swarm.model.scale import Scale
 
 GIB = 1 << 30
 CPU = 1_000_000_000
@@ -163,6 +164,7 @@ class Scenario:
     # The time it takes to send one chunk of a snapshot.
     snapshot_piece_s: float = 0.002
     budget: Budget = field(default_factory=Budget)
+    scale: Scale = field(default_factory=Scale)
 
     @property
     def has_networks(self) -> bool:
@@ -215,6 +217,7 @@ def draw_scenario(
         turn_s=rng.choice((0.0, 0.0005, 0.003, 0.02)),
         snapshot_piece_s=rng.choice((0.002, 0.002, 0.1, 0.5)),
         budget=_draw_budget(streams.of("budget")),
+        scale=_draw_scale(streams.of("scale")),
     )
 
 
@@ -243,6 +246,19 @@ def _draw_budget(rng: random.Random) -> Budget:
         slots=rng.randint(1, 6),
         counted=rng.randint(1, 10),
         entry_changes=rng.randint(1, 4),
+    )
+
+
+def _draw_scale(rng: random.Random) -> Scale:
+    """Choose the sizes at which the cluster saves work. Half of all simulations get tiny ones."""
+    if rng.random() < 1 / 2:
+        return Scale()
+    return Scale(
+        prompt_listeners_max=rng.randint(0, 3),
+        deletions_kept_s=rng.choice((0.5, 3.0, 600.0)),
+        balanced_tasks_max=rng.randint(1, 3),
+        pinged_nodes_max=rng.randint(1, 3),
+        scored_nodes=rng.randint(1, 3),
     )
 
 

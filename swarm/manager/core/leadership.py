@@ -22,6 +22,7 @@ from swarm.manager.core.store import Ids, StoreChange
 from swarm.manager.core.store.grouping import BATCH_BYTES_MAX
 from swarm.model.limits import STATUS_DETAILS_PER_NODE
 from swarm.model.rate_limit import RateLimit
+from swarm.model.scale import Scale
 
 # Limit the task statuses per transaction, so that each log entry is quick to apply.
 _STATUS_BATCH_MAX = 200
@@ -44,6 +45,7 @@ class Leadership:
     ids: Ids
     now: float
     budget: Budget
+    scale: Scale
     term: int = field(init=False)
     _reconciler: Reconciler = field(init=False)
     _changes: list[StoreChange] = field(init=False, default_factory=list[StoreChange])
@@ -64,7 +66,7 @@ class Leadership:
         self._start_reconciler(self.now)
 
     def _start_reconciler(self, now: float) -> None:
-        self._reconciler = Reconciler(self.ids, self.consensus.node.status, self.budget)
+        self._reconciler = Reconciler(self.ids, self.consensus.node.status, self.budget, self.scale)
         self._restart_at, self._wake_at = None, now
         with self._catch_failure():
             self._reconciler.start(self.consensus.store, now)

@@ -49,6 +49,7 @@ from swarm.manager.core.volumes.records import find_abandoned
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
+from swarm.model.scale import Scale
 from swarm.model.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.transfers import held_node_ids
 from swarm.model.units import NS_PER_SECOND
@@ -109,6 +110,7 @@ class Reconciler:
         ids: Ids,
         raft_status: Callable[[], Status],
         budget: Budget | None = None,
+        scale: Scale | None = None,
         *,
         autopilot: bool = True,
     ) -> None:
@@ -116,6 +118,7 @@ class Reconciler:
         self._ids = ids
         self._raft_status = raft_status
         self._budget = budget or Budget()
+        self._scale = scale or Scale()
         self._quarantine = Quarantine()
         self.liveness = Liveness(self._quarantine)
         self._scheduler = Scheduler(self._quarantine)

@@ -24,6 +24,7 @@ from swarm.manager.core.reconciler import Budget
 from swarm.manager.core.store import Ids, Store, StoreChange
 from swarm.model.limits import FROM_NODE, NOTICE_PERIOD_S
 from swarm.model.message_limits import clamp_message
+from swarm.model.scale import Scale
 
 TICK_S = 0.1
 # Status reports are batched for up to this many seconds before they are forwarded.
@@ -56,6 +57,7 @@ class ManagerCore:
         nonce: bytes,
         timing: Timing | None = None,
         budget: Budget | None = None,
+        scale: Scale | None = None,
     ) -> None:
         self.raft_id = raft_id
         self.consensus = Consensus(raft_id, storage, store, rng, nonce, timing or Timing())
@@ -66,6 +68,7 @@ class ManagerCore:
         self._node_id_by_session: dict[str, str] = {}
         self._ids = ids
         self._budget = budget or Budget()
+        self._scale = scale or Scale()
         self._proposer = Proposer()
         self._leadership: Leadership | None = None
         self._forwarder = StatusForwarder()
@@ -414,7 +417,9 @@ class ManagerCore:
             out.extend(self._proposer.lost_leadership())
         if self._leadership is None:
             if self.is_leader_ready:
-                self._leadership = Leadership(self.consensus, self._ids, now, self._budget)
+                self._leadership = Leadership(
+                    self.consensus, self._ids, now, self._budget, self._scale
+                )
                 # A new leader announces itself only once it is ready to accept writes.
                 out.append(fx.RoleChanged(self.consensus.term, self.leader, leading=True))
         elif not users_first:

@@ -52,7 +52,7 @@ def reconciler_outlives_term(
     self._track_leader(out)
     if self._leadership is None:
         if self.is_leader_ready:
-            self._leadership = Leadership(self.consensus, self._ids, now, self._budget)
+            self._leadership = Leadership(self.consensus, self._ids, now, self._budget, self._scale)
     elif self.is_leader_ready:
         self._leadership.term = 0
         self._leadership.run_reconciler(now, now_ns, out)

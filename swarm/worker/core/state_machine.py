@@ -15,6 +15,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.model.scale import Scale
 from swarm.worker.core import effects, events, task_messages, volumes
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions
@@ -61,6 +62,7 @@ class AgentConfig:
     parallel_removes: int = 4
     session: SessionTimes = field(default_factory=SessionTimes)
     task: TaskTimes = field(default_factory=TaskTimes)
+    scale: Scale = field(default_factory=Scale)
 
 
 class AgentCore:
