@@ -83,23 +83,6 @@ class ControlLoop:
             )
         self.run_until_idle(self.apply_entry(draft.transactions("user")))
 
-    def report_state(
-        self, tasks: Sequence[api.Task], state: api.TaskState.ValueType
-    ) -> list[StoreChange]:
-        """Set the tasks' state as agents would, and return the changes for `run_until_idle`."""
-        changes: list[StoreChange] = []
-        for start in range(0, len(tasks), _BATCH):
-            together = [
-                api.Change(
-                    task_status=api.TaskStatusChange(
-                        task_id=task.id, status=api.TaskStatus(state=state, timestamp_ns=_NOW_NS)
-                    )
-                )
-                for task in tasks[start : start + _BATCH]
-            ]
-            changes += self.apply_entry([api.Transaction(who="agents", changes=together)])
-        return changes
-
     def apply_entry(self, transactions: Sequence[api.Transaction]) -> list[StoreChange]:
         """Apply the transactions to the store as one log entry."""
         self._index += 1

@@ -110,7 +110,8 @@ def _find_advice(cluster: Cluster, view: View) -> _Advice | None:
         return None
     for task in view.tasks_unassigned():
         affinity = affinity_of(view, nodes, task)
-        if affinity is None or any(_is_open(view, node_id) for node_id in affinity.node_ids):
+        anywhere = nodes.walk(nodes.demand(view, task.service_id, task.revision))
+        if affinity is None or any(_is_open(view, i) for i in affinity.select_nodes(anywhere)):
             continue
         for name, node_ids in affinity.undecided.items():
             return name, node_ids[0], api.VOLUME_ACTION_CHOOSE

@@ -275,4 +275,5 @@ BUGS = {
     ),
     "volumes-ignored": Bug(WITH_DATA, needs="databases"),
     "vote-without-fsync": Bug(*LOST),
+    "walk-gives-up": Bug(CONVERGES, needs="placement"),
 }

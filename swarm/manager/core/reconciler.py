@@ -121,7 +121,7 @@ class Reconciler:
         self._scale = scale or Scale()
         self._quarantine = Quarantine()
         self.liveness = Liveness(self._quarantine)
-        self._scheduler = Scheduler(self._quarantine)
+        self._scheduler = Scheduler(self._quarantine, self._scale)
         self._work_queue = WorkQueue()
         self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 from swarm import api
@@ -11,8 +13,8 @@ from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.slot import keep_in_place
-from swarm.manager.core.scheduler.demand import Demand, demand_of
-from swarm.manager.core.scheduler.nodes import NodeInfo
+from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, demand_of
+from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.simulation.patching import Real, mutant, stub
 
@@ -52,6 +54,13 @@ def carried_anywhere(real: Real, work: PassContext, service: api.Service, task: 
     """Plant a bug that leaves tasks on nodes that violate the service's new placement rules."""
     runs = api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
     return runs and work.only_placement_differs(service, task)
+
+
+@mutant(NodeSet.walk)
+def walk_gives_up(real: Real, nodes: NodeSet, demand: Demand, *start: Any) -> Iterator[NodeInfo]:
+    """Plant a bug in which the nodes that don't fit count towards the sample."""
+    seen = islice(real(nodes, NO_DEMAND, *start), nodes.sample_size)
+    return (info for info in seen if demand.meets_constraints(info.node))
 
 
 # This planted bug forgets which task holds a named resource, such as a particular GPU.

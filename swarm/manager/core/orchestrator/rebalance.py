@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Container, Hashable, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from swarm import api
@@ -31,7 +32,7 @@ from swarm.model.updates import in_progress, is_waiting, writes_data
 REBALANCE_AFTER_NS = 120 * NS_PER_SECOND
 # One task moves at a time for each this many nodes.
 _NODES_PER_MOVE = 10
-# A pass ends after it has looked at this many nodes, which takes about 5 ms.
+# A pass looks at as many services as may have to visit this many nodes, which takes about 5 ms.
 _NODES_PER_PASS = 1_000
 
 
@@ -92,31 +93,40 @@ def why_busy(view: View, service: api.Service, spec: api.ServiceSpec, now_ns: in
 def find_move(
     view: View, nodes: NodeSet, service: api.Service, ready_ids: Container[str], now_ns: int
 ) -> Move | None:
-    """Return the move to one of the ready nodes that spreads the service best, if any helps.
+    """Return a move to one of the ready nodes that spreads the service better, if there is one.
 
-    With spread preferences, zones are compared first, and nodes only within a zone.
+    With spread preferences, zones are compared first, and nodes only within a zone. The target is
+    the best in a sample of the nodes to which a move is worthwhile.
     """
     key = (service.id, service.task_revision)
     demand = nodes.demand(view, *key)
-    # A paused node keeps its tasks.
-    sources = [info for info in nodes if info.available and service.id in info.tasks_of]
-    targets = [
-        info
-        for info in nodes
-        if info.node.id in ready_ids
-        and is_eligible(info, demand)
-        and has_room(info, service.id, demand)
-        and not info.is_failing(key, now_ns)
-    ]
-    places = _places_of(nodes, service.id, demand)
-    for depth in range(len(places[sources[0].number]) if sources else 0):
+    node_ids = dict.fromkeys(task.node_id for task in view.tasks_of_service(service.id))
+    holders = [i for i in filter(None, map(nodes.get, node_ids)) if service.id in i.tasks_of]
+    spread = _Spread(service.id, demand, holders)
+    for depth in spread.depths:
         busiest: dict[Hashable, _Candidate] = {}
-        for source in (_candidate_at(depth, info, places) for info in sources):
-            busiest[source.parent] = max(source, busiest.get(source.parent, source))
-        for target in sorted(_candidate_at(depth, info, places) for info in targets):
-            source = busiest.get(target.parent)
-            if source is not None and _is_worth_moving(source.counts[0], target.counts[0]):
-                return Move(source.node_id, target.node_id)
+        # A paused node keeps its tasks.
+        for source in (spread.candidate_at(depth, info) for info in holders if info.available):
+            if _is_worth_moving(source.counts[0], 0):
+                busiest[source.parent] = max(source, busiest.get(source.parent, source))
+        if not busiest:
+            continue
+        fitting = (
+            spread.candidate_at(depth, info)
+            for info in nodes.walk(demand, service.name)
+            if info.node.id in ready_ids
+            and has_room(info, service.id, demand)
+            and is_eligible(info, demand)
+            and not info.is_failing(key, now_ns)
+        )
+        worthwhile = (
+            target
+            for target in fitting
+            if target.parent in busiest
+            and _is_worth_moving(busiest[target.parent].counts[0], target.counts[0])
+        )
+        if target := min(islice(worthwhile, nodes.sample_size), default=None):
+            return Move(busiest[target.parent].node_id, target.node_id)
     return None
 
 
@@ -125,44 +135,40 @@ def _is_worth_moving(source_tasks: int, target_tasks: int) -> bool:
     return source_tasks - target_tasks >= 2
 
 
-class _Place(NamedTuple):
-    """A zone or a node, with the tasks that count there. `parent` names the zone around it."""
-
-    parent: tuple[str, ...]
-    tasks: int
-
-
 class _Candidate(NamedTuple):
     """A node, ordered by the tasks in each of its places, and then as the scheduler does."""
 
     counts: list[int]
     total: int
     node_id: str
+    # The zones around the node's widest place in `counts`.
     parent: tuple[str, ...]
 
 
-def _candidate_at(depth: int, info: NodeInfo, places: dict[int, Sequence[_Place]]) -> _Candidate:
-    own = places[info.number][depth:]
-    return _Candidate([place.tasks for place in own], info.total, info.node.id, own[0].parent)
+class _Spread:
+    """Counts a service's tasks in each place, from the widest zones down to the nodes."""
 
-
-def _places_of(nodes: NodeSet, service_id: str, demand: Demand) -> dict[int, Sequence[_Place]]:
-    """Map each node's number to its places, from its widest zone down to the node itself."""
-    if sum(info.tasks_of.get(service_id, 0) for info in nodes) == 1:
+    def __init__(self, service_id: str, demand: Demand, holders: Sequence[NodeInfo]) -> None:
         # A single replica can't be spread, so it evens out the tasks of all services.
-        return {info.number: [_Place((), info.total)] for info in nodes}
-    paths: dict[int, tuple[str, ...]] = {}
-    counts = Counter[tuple[str, ...]]()
-    depths = range(len(demand.preferences) + 1)
-    for info in nodes:
-        zones = (spread_value(info.node, label) for label in demand.preferences)
-        path = paths[info.number] = (*zones, info.node.id)
-        for depth in depths:
-            counts[path[: depth + 1]] += info.tasks_of.get(service_id, 0)
-    return {
-        number: [_Place(path[:depth], counts[path[: depth + 1]]) for depth in depths]
-        for number, path in paths.items()
-    }
+        self._is_single = sum(info.tasks_of[service_id] for info in holders) == 1
+        self._labels = () if self._is_single else demand.preferences
+        self.depths = range(len(self._labels) + 1)
+        self._tasks_by_place = Counter[tuple[str, ...]]()
+        for info in holders:
+            path = self._path_of(info)
+            for depth in self.depths:
+                self._tasks_by_place[path[: depth + 1]] += info.tasks_of[service_id]
+
+    def candidate_at(self, depth: int, info: NodeInfo) -> _Candidate:
+        """Return the node with the counts of its places from this depth down."""
+        path = self._path_of(info)
+        counts = [self._tasks_by_place[path[: below + 1]] for below in self.depths[depth:]]
+        if self._is_single:
+            counts = [info.total]
+        return _Candidate(counts, info.total, info.node.id, path[:depth])
+
+    def _path_of(self, info: NodeInfo) -> tuple[str, ...]:
+        return *(spread_value(info.node, label) for label in self._labels), info.node.id
 
 
 def takes_tasks(node: api.Node) -> bool:

@@ -29,7 +29,7 @@ from swarm.manager.core.scheduler.explain import (
 )
 from swarm.manager.core.scheduler.filters import rejections_by_node
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, count_nodes, is_active
-from swarm.manager.core.scheduler.ranking import Ranking
+from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.manager.core.scheduler.scheduler import is_withheld, needs_node, outgoing_before
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import Store, View, is_down
@@ -347,7 +347,7 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, 
     refused = explain_rejection(own, task.service_id, demand)
     taking = [info for info in nodes if explain_rejection(info, task.service_id, demand) is None]
     affinity = affinity_of(view, nodes, task)
-    today = _best_node(view, nodes, task, demand, now_ns)
+    today = _best_node(view, nodes, task, now_ns)
     nodes.put_task(task, view)
     if refused is not None:
         return f"It would not start there today, because the node {refused}."
@@ -379,13 +379,10 @@ def _still_stopping(view: View, task: api.Task) -> api.Task | None:
     return next((other for other in leaving if not is_terminal(other)), None)
 
 
-def _best_node(
-    view: View, nodes: NodeSet, task: api.Task, demand: Demand, now_ns: int
-) -> NodeInfo | None:
+def _best_node(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> NodeInfo | None:
     """Return the node that the scheduler would choose now, without reserving it."""
-    key = (task.service_id, task.revision)
-    claim = nodes.claim_for(view, *key, active=True)
-    for node_id in Ranking(nodes, key, demand, now_ns).place_tasks([task.id], claim):
+    claim = nodes.claim_for(view, task.service_id, task.revision, active=True)
+    for node_id in Rankings(nodes).place_tasks([task], claim, now_ns):
         info = nodes.get(node_id)
         if info is not None:
             info.release_claim(task.id)
@@ -516,7 +513,8 @@ def waiting_groups(
         if (outgoing := outgoing_before(view, task)) is not None:
             counted.remove_task(outgoing)
         affinity = affinity_of(view, counted, task)
-        places = tuple(affinity.node_ids) if affinity is not None else ()
+        anywhere = counted.walk(counted.demand(view, task.service_id, task.revision))
+        places = tuple(affinity.select_nodes(anywhere)) if affinity is not None else ()
         key = (task.service_name, task.service_id, task.revision, task.node_id, places)
         groups.setdefault(key, []).append(task)
     return [_waiting_group(view, groups[key], counted) for key in sorted(groups)]

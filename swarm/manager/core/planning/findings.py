@@ -131,7 +131,8 @@ class Aftermath:
         candidates = [info for info in nodes if not is_down(info.node)]
         affinity = affinity_of(view, nodes, task)
         if affinity is not None and affinity.restricts:
-            candidates = [info for info in candidates if info.node.id in affinity.node_ids]
+            allowed = set(affinity.select_nodes(nodes.walk(demand)))
+            candidates = [info for info in candidates if info.node.id in allowed]
             if not candidates:
                 return self._explain_data(task, affinity.node_ids_by_volume)
         return _explain_placement(task, demand, candidates)

@@ -6,6 +6,7 @@ character that a label can have, and its value can be in quotes.
 """
 
 import re
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
@@ -43,11 +44,7 @@ class Constraint:
     network: IPv4Network | IPv6Network | None = None
 
     def matches(self, node: api.Node) -> bool:
-        return self.allows_value(value_of(self.key, node))
-
-    def allows_value(self, value: str | None) -> bool:
-        """Return True if an attribute value meets the constraint. None means it is unset."""
-        return self._equals_value(value) == self.equal
+        return self._equals_value(value_of(self.key, node)) == self.equal
 
     def __str__(self) -> str:
         value = f'"{self.value}"' if _NEEDS_QUOTES.search(self.value) else self.value
@@ -58,9 +55,7 @@ class Constraint:
             return False
         if self.key == "node.ip":
             return self._contains_address(value)
-        if self.key == "node.platform.arch":
-            return _go_architecture(value) == _go_architecture(self.value)
-        return value.lower() == self.value.lower()
+        return _normalize(self.key, value) == _normalize(self.key, self.value)
 
     def _contains_address(self, address: str) -> bool:
         try:
@@ -167,55 +162,58 @@ def value_of(key: str, node: api.Node) -> str | None:
             return node.description.platform.architecture
 
 
-def _go_architecture(name: str) -> str:
-    return _ARCHITECTURES.get(name.lower(), name.lower())
+def _normalize(key: str, value: str) -> str:
+    """Return the one spelling of all values that are equal for this key."""
+    lower = value.lower()
+    return _ARCHITECTURES.get(lower, lower) if key == "node.platform.arch" else lower
 
 
 class AttributeIndex:
-    """An index for looking up nodes by attribute value. Nodes are identified by their number."""
+    """Looks up the sorted ids of the nodes that have an attribute value."""
 
     def __init__(self) -> None:
-        self._nodes: dict[int, api.Node] = {}
-        self._numbers: dict[str, dict[str | None, set[int]]] = {}
+        self._nodes: dict[str, api.Node] = {}
+        self._ids: list[str] = []
+        # Holds only the keys that a constraint has asked for.
+        self._ids_by_value_by_key: dict[str, dict[str, list[str]]] = {}
 
-    def put_node(self, number: int, node: api.Node) -> None:
+    def put_node(self, node: api.Node) -> None:
         """Index a new or changed node."""
-        old = self._nodes.get(number)
-        self._nodes[number] = node
-        for key, numbers in self._numbers.items():
-            new_value = value_of(key, node)
-            if old is not None and (old_value := value_of(key, old)) != new_value:
-                _discard_number(numbers, old_value, number)
-            numbers.setdefault(new_value, set()).add(number)
+        if node.id in self._nodes:
+            self.remove_node(node.id)
+        self._nodes[node.id] = node
+        insort(self._ids, node.id)
+        for key, ids_by_value in self._ids_by_value_by_key.items():
+            insort(ids_by_value.setdefault(_indexed_value(key, node), []), node.id)
 
-    def remove_node(self, number: int) -> None:
-        node = self._nodes.pop(number)
-        for key, numbers in self._numbers.items():
-            _discard_number(numbers, value_of(key, node), number)
+    def remove_node(self, node_id: str) -> None:
+        node = self._nodes.pop(node_id)
+        del self._ids[bisect_left(self._ids, node_id)]
+        for key, ids_by_value in self._ids_by_value_by_key.items():
+            value = _indexed_value(key, node)
+            ids = ids_by_value[value]
+            del ids[bisect_left(ids, node_id)]
+            if not ids:
+                del ids_by_value[value]
 
-    def find_matching(self, constraints: Sequence[Constraint]) -> Iterable[int]:
-        """Return the numbers of the nodes that meet all constraints, in arbitrary order."""
-        if not constraints:
-            return self._nodes.keys()
-        found: set[int] | None = None
-        for constraint in constraints:
-            numbers = self._index_for(constraint.key)
-            allowed = [of for value, of in numbers.items() if constraint.allows_value(value)]
-            union = set[int]().union(*allowed)
-            found = union if found is None else found & union
-        return found or ()
+    def find_candidates(self, constraints: Iterable[Constraint]) -> Sequence[str]:
+        """Return sorted node ids, among which are all nodes that meet the constraints."""
+        narrowed = (
+            self._index_for(c.key).get(_normalize(c.key, c.value), ())
+            for c in constraints
+            if c.equal and c.network is None
+        )
+        return min(narrowed, key=len, default=self._ids)
 
-    def _index_for(self, key: str) -> dict[str | None, set[int]]:
-        numbers = self._numbers.get(key)
-        if numbers is None:
-            numbers = self._numbers[key] = {}
-            for number, node in self._nodes.items():
-                numbers.setdefault(value_of(key, node), set()).add(number)
-        return numbers
+    def _index_for(self, key: str) -> dict[str, list[str]]:
+        if key not in self._ids_by_value_by_key:
+            ids_by_value: dict[str, list[str]] = {}
+            for node_id in self._ids:
+                value = _indexed_value(key, self._nodes[node_id])
+                ids_by_value.setdefault(value, []).append(node_id)
+            self._ids_by_value_by_key[key] = ids_by_value
+        return self._ids_by_value_by_key[key]
 
 
-def _discard_number(numbers: dict[str | None, set[int]], value: str | None, number: int) -> None:
-    having = numbers[value]
-    having.discard(number)
-    if not having:
-        del numbers[value]
+def _indexed_value(key: str, node: api.Node) -> str:
+    return _normalize(key, value_of(key, node) or "")

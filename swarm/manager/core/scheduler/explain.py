@@ -146,7 +146,7 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         f"{describe_volume(name)} is on {' or '.join(_describe_node(view, name, i) for i in ids)}"
         for name, ids in affinity.node_ids_by_volume.items()
     )
-    if any(map(_takes_tasks, map(view.node, affinity.node_ids))):
+    if any(map(_takes_tasks, map(view.node, affinity.select_nodes()))):
         # The volume's node is busy rather than down, so don't suggest abandoning the volume.
         return where
     names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))

@@ -78,11 +78,11 @@ def is_eligible(info: NodeInfo, demand: Demand) -> bool:
         and not info.is_blocked
         and demand.allows_node(info.node)
         and demand.runs_on_platform(info.node)
-        and supports_task(info, demand)
+        and _supports_task(info, demand)
     )
 
 
-def supports_task(info: NodeInfo, demand: Demand) -> bool:
+def _supports_task(info: NodeInfo, demand: Demand) -> bool:
     """Return True if the node has the runtime and the networks that the task needs."""
     if not (demand.networks or info.is_limited):
         return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ from swarm.model import defaults
 from swarm.model.conditions import find_condition, is_blocked
 from swarm.model.isolation import confines_nothing, runs_only_demo
 from swarm.model.networks import addresses_overlap
+from swarm.model.scale import Scale
 from swarm.model.tasks import has_failed
 from swarm.model.units import NS_PER_SECOND
 
@@ -31,8 +33,12 @@ FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND
 
 # The scheduler remembers this many recent node changes, plus four for each node in the cluster.
 _JOURNAL_MIN = 1_024
+# A batch of tasks chooses among at least this many nodes for each task.
+NODES_PER_TASK = 2
 
 RevisionKey = tuple[str, int]
+# The sort key of a node: (penalty, tasks of this service, total tasks, node number).
+Rank = tuple[int, int, int, int]
 
 
 def is_available(node: api.Node) -> bool:
@@ -182,6 +188,11 @@ class NodeInfo:
             and min(times) > now_ns - FAILURE_WINDOW_NS
         )
 
+    def rank_for(self, key: RevisionKey, now_ns: int) -> Rank:
+        """Return the node's sort key for a task of the service revision. Lower is better."""
+        penalty = 2 * self.is_failing(key, now_ns) + self.is_avoided
+        return penalty, self.tasks_of.get(key[0], 0), self.total, self.number
+
     def _count_claim(self, claim: Claim, sign: int) -> None:
         demand = claim.demand
         self.free_nano_cpus -= sign * demand.nano_cpus
@@ -204,8 +215,9 @@ class NodeSet:
     commits, and corrected if it is rejected.
     """
 
-    def __init__(self, quarantine: Quarantine | None = None) -> None:
+    def __init__(self, quarantine: Quarantine | None = None, scale: Scale | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
+        self.sample_size = (scale or Scale()).scored_nodes
         self._infos: dict[str, NodeInfo] = {}
         self._by_number: dict[int, NodeInfo] = {}
         self._attributes = AttributeIndex()
@@ -229,10 +241,20 @@ class NodeSet:
     def by_number(self, number: int) -> NodeInfo | None:
         return self._by_number.get(number)
 
-    def find_matching(self, demand: Demand) -> Iterator[NodeInfo]:
-        """Yield the nodes that meet the placement constraints, in arbitrary order."""
-        by_number = self._by_number
-        return (by_number[number] for number in self._attributes.find_matching(demand.constraints))
+    def walk(self, demand: Demand, service_name: str = "", slot: int = 0) -> Iterator[NodeInfo]:
+        """Yield each node that meets the constraints, starting at a replica's own place.
+
+        Nodes come in the order of their ids, which are random. The place depends on nothing that
+        only the leader knows, so a dry run sees the same nodes first.
+        """
+        ids = self._attributes.find_candidates(demand.constraints)
+        digest = hashlib.sha256(service_name.encode()).digest()
+        # The next batch of a large service starts where the sample of the previous one has ended.
+        start = int.from_bytes(digest[:4]) + NODES_PER_TASK * slot
+        for position in range(start, start + len(ids)):
+            info = self._infos[ids[position % len(ids)]]
+            if demand.meets_constraints(info.node):
+                yield info
 
     @property
     def journal_position(self) -> int:
@@ -300,7 +322,7 @@ class NodeSet:
             for task in tasks:
                 self.put_task(task, view)
         info.set_node(node)
-        self._attributes.put_node(info.number, node)
+        self._attributes.put_node(node)
         self.mark_changed(~info.number)
 
     def remove_node(self, node_id: str) -> None:
@@ -310,7 +332,7 @@ class NodeSet:
                 info.release_claim(task_id)
             info.set_node(api.Node(id=node_id))
             del self._by_number[info.number]
-            self._attributes.remove_node(info.number)
+            self._attributes.remove_node(node_id)
             self.mark_changed(~info.number)
 
     def rebuild_without(self, node_id: str) -> None:
@@ -321,7 +343,7 @@ class NodeSet:
         del self._by_number[info.number]
         self._attributes = AttributeIndex()
         for other in self:
-            self._attributes.put_node(other.number, other.node)
+            self._attributes.put_node(other.node)
         self.mark_changed(~info.number)
 
     def recount_service(self, service_id: str, tasks: Iterable[api.Task], view: View) -> list[str]:

@@ -1,10 +1,6 @@
-"""Rank the nodes for a service revision and place its tasks on the best ones.
+"""Rank all nodes for a service revision that has spread preferences (decision 14).
 
-As in SwarmKit's scheduler.go, nodes on which the revision keeps failing come last. Before them
-come nodes that a condition tells us to avoid. The others are ordered by how many of the service's
-tasks they run, then by total task count, then by age. Spread preferences first balance the tasks
-across label values.
-
+The tasks are first balanced across label values, and then placed in the order of `sample.py`.
 Rankings are cached as heaps, so placing one more task only revisits the nodes that have changed.
 """
 
@@ -12,23 +8,23 @@ from __future__ import annotations
 
 import heapq
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from swarm import api
 from swarm.manager.core.scheduler.demand import Demand, spread_value
-from swarm.manager.core.scheduler.filters import has_room, is_eligible, supports_task
-from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet, RevisionKey
+from swarm.manager.core.scheduler.filters import has_room, is_eligible
+from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet, Rank, RevisionKey
+from swarm.manager.core.scheduler.sample import place_on_sample
 
 # The cached rankings hold at most this many nodes in total, which takes about 80 MB.
 _KEPT_NODES = 500_000
 
-# The sort key of a node: (penalty, tasks of this service, total tasks, node number).
-_Rank = tuple[int, int, int, int]
 _Path = tuple[str, ...]
 
 
 class Rankings:
-    """An LRU cache of node rankings, keyed by service revision."""
+    """Places tasks, and keeps an LRU cache of the rankings that spread preferences need."""
 
     def __init__(self, nodes: NodeSet) -> None:
         self._nodes = nodes
@@ -37,7 +33,14 @@ class Rankings:
         self._sizes: dict[RevisionKey, int] = {}
         self._size = 0
 
-    def ranking_for(self, key: RevisionKey, demand: Demand, now_ns: int) -> Ranking:
+    def place_tasks(self, tasks: Sequence[api.Task], claim: Claim, now_ns: int) -> list[str]:
+        """Reserve a node for as many of a revision's tasks as fit, and return the node ids."""
+        if not claim.demand.preferences:
+            return place_on_sample(self._nodes, tasks, claim, now_ns)
+        ranking = self._ranking_for((claim.service_id, tasks[0].revision), claim.demand, now_ns)
+        return ranking.place_tasks([task.id for task in tasks], claim)
+
+    def _ranking_for(self, key: RevisionKey, demand: Demand, now_ns: int) -> Ranking:
         """Return an up-to-date node ranking for a service revision."""
         ranking = self._rankings.get(key)
         self.forget_revision(key)
@@ -70,20 +73,17 @@ class Ranking:
         self._demand = demand
         self._now_ns = now_ns
         self._mark = nodes.journal_position
-        self._root = _Level() if demand.preferences else _Leaf()
+        self._root = _Level()
         # The numbers of the eligible nodes, including those that are currently full.
         self._suitable: set[int] = set()
         # For each node, the values of its `--placement-pref` labels and its number of replicas.
         self._counted: dict[int, tuple[_Path, int]] = {}
-        if demand.preferences:
-            for info in nodes:
-                self._refresh_node(info.number)
-        else:
-            self._fill_leaf()
+        for info in nodes:
+            self._refresh_node(info.number)
 
     @property
     def size(self) -> int:
-        return max(len(self._suitable), len(self._counted))
+        return len(self._counted)
 
     def catch_up(self, now_ns: int) -> bool:
         """Apply recent node changes. Return False if the ranking must be rebuilt instead."""
@@ -94,7 +94,7 @@ class Ranking:
         for number in changed:
             if number < 0:
                 self._refresh_node(~number)
-            elif number in self._suitable or self._demand.preferences:
+            else:
                 self._refresh_rank(number)
         self._mark = self._nodes.journal_position
         return True
@@ -120,23 +120,6 @@ class Ranking:
             nodes.mark_changed(number)
         self._mark = nodes.journal_position
         return taken
-
-    def _fill_leaf(self) -> None:
-        assert isinstance(self._root, _Leaf)
-        service_id, demand = self._key[0], self._demand
-        suitable = [
-            info
-            for info in self._nodes.find_matching(demand)
-            if info.available
-            and not info.is_blocked
-            and not demand.access_missing_on(info.node)
-            and demand.runs_on_platform(info.node)
-            and supports_task(info, demand)
-        ]
-        self._suitable = {info.number for info in suitable}
-        self._root.set_ranks(
-            [self._rank_of(i) for i in suitable if has_room(i, service_id, demand)]
-        )
 
     def _refresh_node(self, number: int) -> None:
         """Recompute the eligibility and rank of a node that was added, changed or removed."""
@@ -165,11 +148,9 @@ class Ranking:
         else:
             self._leaf_at(path).drop_node(number)
 
-    def _rank_of(self, info: NodeInfo) -> _Rank:
-        failing = info.is_failing(self._key, self._now_ns)
-        self.has_failing |= failing
-        penalty = 2 * failing + info.is_avoided
-        return penalty, info.tasks_of.get(self._key[0], 0), info.total, info.number
+    def _rank_of(self, info: NodeInfo) -> Rank:
+        self.has_failing |= info.is_failing(self._key, self._now_ns)
+        return info.rank_for(self._key, self._now_ns)
 
     def _leaf_at(self, path: _Path) -> _Leaf:
         level = self._root
@@ -184,8 +165,6 @@ class Ranking:
 
         As in Docker Swarm, this includes nodes that can't accept the service's tasks.
         """
-        if not self._demand.preferences:
-            return
         path, counted = self._counted.get(info.number, (_spread_path(info, self._demand), 0))
         self._counted[info.number] = path, of_service
         if of_service != counted:
@@ -218,20 +197,15 @@ class _Leaf:
     def __init__(self, number: int = 0) -> None:
         self.number = number
         self.tasks = 0
-        self.heap: list[_Rank] = []
-        self._newest: dict[int, _Rank] = {}
+        self.heap: list[Rank] = []
+        self._newest: dict[int, Rank] = {}
 
-    def set_ranks(self, ranks: list[_Rank]) -> None:
-        self.heap = ranks
-        heapq.heapify(ranks)
-        self._newest = {rank[3]: rank for rank in ranks}
-
-    def put_rank(self, rank: _Rank) -> None:
+    def put_rank(self, rank: Rank) -> None:
         if self._newest.get(rank[3]) != rank:
             self._newest[rank[3]] = rank
             heapq.heappush(self.heap, rank)
             if len(self.heap) > 2 * len(self._newest) + 16:
-                self.set_ranks(list(self._newest.values()))
+                self.heap = sorted(self._newest.values())
 
     def drop_node(self, number: int) -> None:
         self._newest.pop(number, None)
@@ -246,7 +220,7 @@ class _Leaf:
             heapq.heappop(heap)
         return None
 
-    def replace_first(self, rank: _Rank) -> None:
+    def replace_first(self, rank: Rank) -> None:
         self._newest[rank[3]] = rank
         heapq.heapreplace(self.heap, rank)
 

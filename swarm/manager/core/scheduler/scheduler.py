@@ -34,6 +34,7 @@ from swarm.manager.core.volumes import records
 from swarm.model.containers import has_started, is_container, was_cancelled
 from swarm.model.messages import copy_with
 from swarm.model.placeholders import hostname_of_task
+from swarm.model.scale import Scale
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 ASSIGNED_MESSAGE = "scheduler assigned task to node"
@@ -83,9 +84,9 @@ def is_withheld(view: View, task: api.Task) -> bool:
 class Scheduler:
     """Assigns tasks to nodes. Report task and node changes to it, then call `run`."""
 
-    def __init__(self, quarantine: Quarantine) -> None:
+    def __init__(self, quarantine: Quarantine, scale: Scale) -> None:
         self._quarantine = quarantine
-        self.nodes = NodeSet(quarantine)
+        self.nodes = NodeSet(quarantine, scale)
         self._rankings = Rankings(self.nodes)
         # OrderedDict makes it cheap to pop tasks from the front.
         self._queue: dict[GroupKey, OrderedDict[str, None]] = {}
@@ -343,8 +344,7 @@ class Scheduler:
         if home and self._reason_on(home, key.service_id, demand) is None:
             return [home]
         claim = self.nodes.claim_for(draft, key.service_id, key.revision, active=True)
-        ranking = self._rankings.ranking_for((key.service_id, key.revision), demand, now_ns)
-        return ranking.place_tasks([task.id for task in tasks], claim)
+        return self._rankings.place_tasks(tasks, claim, now_ns)
 
     def _reason_on(self, node_id: str, service_id: str, demand: Demand) -> Reason | None:
         info = self.nodes.get(node_id)
@@ -411,11 +411,11 @@ class Scheduler:
             if key.slot and first is not None
             else None
         )
+        demand = self.nodes.demand(draft, key.service_id, key.revision)
         if first is not None and (affinity is not None or key.node_id):
-            node_ids = affinity.node_ids if affinity is not None else [key.node_id]
+            node_ids = affinity.select_nodes(self.nodes.walk(demand)) if affinity else [key.node_id]
             rejected = volume_affinity.rejections_on(draft, self.nodes, first, node_ids)
         else:
-            demand = self.nodes.demand(draft, key.service_id, key.revision)
             others = (info for info in self.nodes if info.node.id not in known)
             rejected = known | rejections_by_node(others, key.service_id, demand)
         self._blocked[key] = _Blocked(tasks, rejected)

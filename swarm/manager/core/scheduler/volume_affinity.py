@@ -16,14 +16,15 @@ volumes of the same group, so that a service which mounts them all finds them to
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import islice
+from itertools import chain, islice
 
 from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
-from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
+from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
+from swarm.manager.core.scheduler.sample import take_sample
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import holds, records
 from swarm.manager.core.volumes.groups import backup_target_of
@@ -41,8 +42,6 @@ _Records = Sequence[api.VolumeRecord]
 class VolumeAffinity:
     """The limits that a task's data puts on its placement."""
 
-    # The nodes that may run the task. It is empty while a volume is undecided.
-    node_ids: list[str] = field(default_factory=list[str])
     # Maps a volume's name to the nodes that have it. The task may use any of these copies.
     node_ids_by_volume: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     # Maps a volume's name to the nodes between which the user must decide.
@@ -52,6 +51,8 @@ class VolumeAffinity:
     # On these nodes the task would share a volume with another replica, and it never did before.
     taken_node_ids: set[str] = field(default_factory=set[str])
     preferred_node_ids: set[str] = field(default_factory=set[str])
+    # The node of the service's backup target. A new volume there couldn't be backed up.
+    avoided_node_id: str = ""
     # True if a transfer holds a volume of such a name on some node.
     has_transfer: bool = False
 
@@ -59,6 +60,14 @@ class VolumeAffinity:
     def restricts(self) -> bool:
         """True if the data keeps the task off some nodes, and isn't only a preference."""
         return bool(self.node_ids_by_volume or self.undecided or self.abandoned_by_node)
+
+    def select_nodes(self, anywhere: Iterable[NodeInfo] = ()) -> Iterator[str]:
+        """Yield the ids of the nodes that the data allows. There is none while it is undecided.
+
+        A task that needs no existing volume may run on the nodes in `anywhere`.
+        """
+        node_ids = next(iter(self.node_ids_by_volume.values()), (i.node.id for i in anywhere))
+        return (node_id for node_id in node_ids if not self.obstacle_on(node_id))
 
     def obstacle_on(self, node_id: str) -> str:
         """Return why the task's data keeps it off the node, or an empty string."""
@@ -91,15 +100,10 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
     search.locate_own(list(records.anonymous_records(view, task)))
     affinity = search.affinity
     target = view.get_by_name(api.BackupTarget, backup_target_of(search.spec))
-    if target is not None and target.node_id and not affinity.preferred_node_ids:
-        # A new volume couldn't be backed up if it were on its target's node.
-        affinity.preferred_node_ids = {info.node.id for info in nodes} - {target.node_id}
-    if not (affinity.restricts or affinity.preferred_node_ids or affinity.has_transfer):
-        return None
-    anywhere = (info.node.id for info in nodes.find_matching(demand))
-    candidates = next(iter(affinity.node_ids_by_volume.values()), anywhere)
-    affinity.node_ids = [node_id for node_id in candidates if not affinity.obstacle_on(node_id)]
-    return affinity
+    if target is not None and not affinity.preferred_node_ids and len(nodes) > 1:
+        affinity.avoided_node_id = target.node_id
+    has_preference = affinity.preferred_node_ids or affinity.avoided_node_id
+    return affinity if affinity.restricts or has_preference or affinity.has_transfer else None
 
 
 @dataclass(slots=True)
@@ -197,7 +201,7 @@ class _Search:
 
     def _find_unrecorded(self, name: str) -> list[str]:
         """Return the nodes for rule 3. If only one node may run the task, nobody has to choose."""
-        if len(list(islice(self.nodes.find_matching(self.demand), 2))) < 2:
+        if len(list(islice(self.nodes.walk(self.demand), 2))) < 2:
             return []
         reporters = records.find_unrecorded(self.view, name)
         return sorted(node.id for node in reporters if self.demand.meets_constraints(node))
@@ -251,15 +255,28 @@ def choose_node(
 ) -> str | None:
     """Return the best node that the task's data allows and that can accept the task, or None."""
     key = (task.service_id, task.revision)
-    rejected = rejections_on(view, nodes, task, affinity.node_ids)
-    fitting = filter(None, (nodes.get(i) for i in affinity.node_ids if i not in rejected))
+    preferred = affinity.preferred_node_ids
+    walk = nodes.walk(nodes.demand(view, *key), task.service_name, task.slot)
+    anywhere = chain(
+        filter(None, map(nodes.get, sorted(preferred))),
+        (info for info in walk if info.node.id not in preferred),
+    )
+    fitting = (
+        i for i in affinity.select_nodes(anywhere) if rejection_on(view, nodes, task, i) is None
+    )
+    sample = filter(None, map(nodes.get, fitting))
+    if not affinity.node_ids_by_volume:
+        sample = take_sample(sample, max(nodes.sample_size, NODES_PER_TASK), key, now_ns)
 
     def rank(info: NodeInfo) -> tuple[bool | int, ...]:
-        is_elsewhere = info.node.id not in affinity.preferred_node_ids
+        node_id = info.node.id
+        is_elsewhere = (
+            node_id not in preferred if preferred else node_id == affinity.avoided_node_id
+        )
         load = (info.tasks_of.get(task.service_id, 0), info.total, info.number)
         return info.is_failing(key, now_ns), is_elsewhere, info.is_avoided, *load
 
-    best = min(fitting, key=rank, default=None)
+    best = min(sample, key=rank, default=None)
     return best.node.id if best is not None else None
 
 

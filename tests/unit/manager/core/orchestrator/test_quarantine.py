@@ -7,8 +7,7 @@ from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.quarantine import REASON_CHARS_MAX
 from swarm.manager.core.scheduler.constraint import AttributeIndex
-from swarm.manager.core.scheduler.nodes import NodeSet
-from swarm.manager.core.scheduler.ranking import Ranking
+from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.model import restart
 
@@ -48,7 +47,7 @@ def in_scheduler_after_placement(plant):
 
 
 def in_ranking(plant):
-    plant(Ranking, "_count_node", lambda ranking, *_: ranking._key[0] == "bad")
+    plant(NodeInfo, "rank_for", lambda _, key, __: key[0] == "bad")
 
 
 def in_updater(plant):
@@ -197,7 +196,7 @@ def test_node_in_quarantine_gets_no_tasks_and_is_watched(cluster, plant):
 def test_volume_on_node_in_quarantine_keeps_its_tasks_waiting(cluster, plant):
     record = api.VolumeRecord(id="data@c", name="data", node_id="c", adopted=True)
     cluster.propose(lambda draft: draft.create(record))
-    plant(AttributeIndex, "put_node", lambda _, __, node: node.id == "c")
+    plant(AttributeIndex, "put_node", lambda _, node: node.id == "c")
     cluster.change_node("c", lambda row: row.spec.annotations.labels.update(disk="ssd"))
     assert cluster.store.node("c").HasField("quarantine")
     spec = cluster.spec(replicas=1)

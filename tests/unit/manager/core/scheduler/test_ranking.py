@@ -8,13 +8,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm import api
-from swarm.manager.core.scheduler import ranking
+from swarm.manager.core.scheduler import ranking, sample
 from swarm.manager.core.scheduler.demand import demand_of, spread_value
 from swarm.manager.core.scheduler.explain import count_reasons, explain_counts, same_kinds
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeSet
-from swarm.manager.core.scheduler.ranking import Ranking, Rankings
+from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.model.generic_resources import parse_generic_resources
+from swarm.model.scale import Scale
 
 CPU = 1_000_000_000
 MINUTE = 60 * 1_000_000_000
@@ -88,22 +89,23 @@ def task_on(node_id, number, service="web", state=api.TASK_STATE_RUNNING) -> api
     )
 
 
-def build(nodes, tasks=(), **specs) -> tuple[NodeSet, Specs]:
+def build(nodes, tasks=(), scored=200, **specs) -> tuple[NodeSet, Specs]:
     view = Specs(**specs)
-    node_set = NodeSet()
+    node_set = NodeSet(scale=Scale(scored_nodes=scored))
     for node in nodes:
         node_set.put_node(node, [task for task in tasks if task.node_id == node.id], view)
     return node_set, view
 
 
-def take(node_set, view, task_ids, service="web", now_ns=0, rankings=None) -> list[str]:
-    demand = node_set.demand(view, service, 1)
+def take(
+    node_set, view, task_ids, service="web", now_ns=0, rankings=None, first_slot=1
+) -> list[str]:
     claim = node_set.claim_for(view, service, 1, active=True)
-    if rankings is None:
-        ranking = Ranking(node_set, (service, 1), demand, now_ns)
-    else:
-        ranking = rankings.ranking_for((service, 1), demand, now_ns)
-    return ranking.place_tasks(task_ids, claim)
+    tasks = [
+        api.Task(id=key, service_id=service, service_name=service, revision=1, slot=slot)
+        for slot, key in enumerate(task_ids, first_slot)
+    ]
+    return (rankings or Rankings(node_set)).place_tasks(tasks, claim, now_ns) if tasks else []
 
 
 def place_group(node_set, view, count, service="web", now_ns=0) -> list[str]:
@@ -412,8 +414,58 @@ def test_kinds_of_reasons_are_compared_without_numbers(one, other, same):
     assert same_kinds(explain_counts(one), explain_counts(other)) == same
 
 
-def test_placing_one_task_checks_only_changed_nodes(monkeypatch):
-    node_set, view = build([node_of(f"n{number}") for number in range(1_000)], web=spec_of())
+def many_nodes(count=1_000):
+    return [node_of(f"n{number}") for number in range(count)]
+
+
+@settings(max_examples=60)
+@given(NODES, SPECS, st.integers(1, 3), st.integers(1, 12))
+def test_tiny_sample_places_as_many_tasks_as_fit(nodes, web, scored, count):
+    rows = [node_of(f"n{number}", **node) for number, node in enumerate(nodes)]
+    node_set, view = build(rows, scored=scored, web=web)
+    placed = [take(node_set, view, [f"t{slot}"], first_slot=slot) for slot in range(count)]
+    assert sum(map(len, placed)) == len(place_slowly(*build(rows, web=web), count))
+
+
+@pytest.mark.parametrize(
+    ("web", "checks"), [(spec_of(), 200), (spec_of(constraints=["node.id==N7"]), 1)]
+)
+def test_one_task_checks_only_a_sample(monkeypatch, web, checks):
+    node_set, view = build(many_nodes(), web=web)
+    looked_at = set()
+    monkeypatch.setattr(sample, "has_room", lambda info, *_: looked_at.add(info.number) or True)
+    assert len(place_group(node_set, view, 1)) == 1
+    assert len(looked_at) == checks
+
+
+def test_sample_reaches_the_only_node_that_fits():
+    rows = [*many_nodes(), node_of("big", cpus=8)]
+    assert place_group(*build(rows, web=spec_of(cpus=8)), 2) == ["big"]
+
+
+def test_sample_passes_over_avoided_nodes():
+    node_set, view = build(many_nodes(20), scored=2, web=spec_of())
+    for info in node_set:
+        info.is_avoided = info.node.id != "n7"
+    assert {take(node_set, view, [f"t{n}"], first_slot=n)[0] for n in range(10)} == {"n7"}
+
+
+def test_batches_of_a_large_service_get_different_nodes():
+    node_set, view = build(many_nodes(), web=spec_of())
+    for first in range(1, 451, 150):
+        take(node_set, view, [f"t{first + n}" for n in range(150)], first_slot=first)
+    assert max(info.total for info in node_set) == 1
+
+
+def test_sample_is_the_same_for_a_dry_run():
+    leader, view = build(many_nodes(), web=spec_of(), other=spec_of())
+    (node_id,) = place_group(leader, view, 1, "other")
+    leader.remove_task(api.Task(id="other-new0", node_id=node_id))
+    assert place_group(leader, view, 3) == place_group(*build(many_nodes(), web=spec_of()), 3)
+
+
+def test_spread_preference_checks_only_changed_nodes(monkeypatch):
+    node_set, view = build(many_nodes(), web=spec_of(spread=["node.labels.zone"]))
     rankings = Rankings(node_set)
     ids = [f"t{number}" for number in range(1_000)]
     chosen = take(node_set, view, ids, rankings=rankings)
