@@ -37,6 +37,7 @@ class SessionHello(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     STORE_VERSION_FIELD_NUMBER: _builtins.int
+    HELD_ROUTES_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Address other nodes reach this one at, without a port."""
     incarnation: _builtins.int
@@ -44,6 +45,10 @@ class SessionHello(_message.Message):
     store_version: _builtins.int
     @_builtins.property
     def description(self) -> _node_pb2.NodeDescription: ...
+    @_builtins.property
+    def held_routes(self) -> Global___HeldRoutes:
+        """The routes that the agent holds from an earlier session. It gets only what it has missed."""
+
     def __init__(
         self,
         *,
@@ -51,14 +56,43 @@ class SessionHello(_message.Message):
         address: _builtins.str = ...,
         incarnation: _builtins.int = ...,
         store_version: _builtins.int = ...,
+        held_routes: Global___HeldRoutes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "held_routes", b"held_routes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "incarnation", b"incarnation", "store_version", b"store_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "held_routes", b"held_routes", "incarnation", b"incarnation", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SessionHello: _TypeAlias = SessionHello  # noqa: Y015
+
+@_typing.final
+class HeldRoutes(_message.Message):
+    """Says which routes an agent holds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
+    NETWORK_IDS_FIELD_NUMBER: _builtins.int
+    store_version: _builtins.int
+    """The store version that the routes reflect. It is 0 if the agent holds none."""
+    @_builtins.property
+    def network_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The agent also holds the services and tasks of these networks that publish no port."""
+
+    def __init__(
+        self,
+        *,
+        store_version: _builtins.int = ...,
+        network_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["network_ids", b"network_ids", "store_version", b"store_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HeldRoutes: _TypeAlias = HeldRoutes  # noqa: Y015
 
 @_typing.final
 class TaskStatusUpdate(_message.Message):
@@ -254,9 +288,12 @@ Global___SessionInfo: _TypeAlias = SessionInfo  # noqa: Y015
 
 @_typing.final
 class IngressBackend(_message.Message):
+    """One task's route. It may arrive without its service's row, for example after `service rm`."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     TASK_ID_FIELD_NUMBER: _builtins.int
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     ENDPOINTS_FIELD_NUMBER: _builtins.int
     NODE_NUMBER_FIELD_NUMBER: _builtins.int
@@ -267,6 +304,7 @@ class IngressBackend(_message.Message):
     HOSTNAME_FIELD_NUMBER: _builtins.int
     DESIRED_STATE_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
+    service_id: _builtins.str
     node_id: _builtins.str
     node_number: _builtins.int
     ready: _builtins.bool
@@ -289,6 +327,7 @@ class IngressBackend(_message.Message):
         self,
         *,
         task_id: _builtins.str = ...,
+        service_id: _builtins.str = ...,
         node_id: _builtins.str = ...,
         endpoints: _abc.Iterable[_task_pb2.PortEndpoint] | None = ...,
         node_number: _builtins.int = ...,
@@ -301,7 +340,7 @@ class IngressBackend(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "alias", b"alias", "desired_state", b"desired_state", "endpoints", b"endpoints", "hostname", b"hostname", "node_id", b"node_id", "node_number", b"node_number", "ready", b"ready", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "alias", b"alias", "desired_state", b"desired_state", "endpoints", b"endpoints", "hostname", b"hostname", "node_id", b"node_id", "node_number", b"node_number", "ready", b"ready", "service_id", b"service_id", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -309,14 +348,13 @@ Global___IngressBackend: _TypeAlias = IngressBackend  # noqa: Y015
 
 @_typing.final
 class IngressService(_message.Message):
-    """The running tasks behind a service's ports and names. It replaces the service's earlier entry."""
+    """A service's names, ports and virtual addresses. Each of its tasks has a separate row."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
-    BACKENDS_FIELD_NUMBER: _builtins.int
     EACH_TASK_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
@@ -337,10 +375,8 @@ class IngressService(_message.Message):
     """See ServiceSpec.confined."""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
-        """The ingress ports. If both ports and names are empty, the service is no longer reachable."""
+        """The ingress ports."""
 
-    @_builtins.property
-    def backends(self) -> _containers.RepeatedCompositeFieldContainer[Global___IngressBackend]: ...
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]:
         """The service's virtual addresses."""
@@ -355,7 +391,6 @@ class IngressService(_message.Message):
         service_id: _builtins.str = ...,
         service_name: _builtins.str = ...,
         ports: _abc.Iterable[_types_pb2.PortConfig] | None = ...,
-        backends: _abc.Iterable[Global___IngressBackend] | None = ...,
         each_task: _builtins.bool = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         networks: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
@@ -366,11 +401,72 @@ class IngressService(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "confined", b"confined", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___IngressService: _TypeAlias = IngressService  # noqa: Y015
+
+@_typing.final
+class Routes(_message.Message):
+    """Changed rows of the routing table. Each replaces the earlier row with its id.
+
+    A row may be listed twice. If it is both listed and removed, it stays. Unknown rows may be removed.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    REMOVED_NODE_IDS_FIELD_NUMBER: _builtins.int
+    NETWORKS_FIELD_NUMBER: _builtins.int
+    REMOVED_NETWORK_IDS_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    REMOVED_SERVICE_IDS_FIELD_NUMBER: _builtins.int
+    BACKENDS_FIELD_NUMBER: _builtins.int
+    REMOVED_TASK_IDS_FIELD_NUMBER: _builtins.int
+    complete: _builtins.bool
+    """If true, these are all the rows, and the agent forgets the others."""
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.PeerNode]:
+        """The nodes include the agent's own."""
+
+    @_builtins.property
+    def removed_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.Network]:
+        """The networks' labels and options are left out."""
+
+    @_builtins.property
+    def removed_network_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___IngressService]: ...
+    @_builtins.property
+    def removed_service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def backends(self) -> _containers.RepeatedCompositeFieldContainer[Global___IngressBackend]: ...
+    @_builtins.property
+    def removed_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        complete: _builtins.bool = ...,
+        nodes: _abc.Iterable[_network_pb2.PeerNode] | None = ...,
+        removed_node_ids: _abc.Iterable[_builtins.str] | None = ...,
+        networks: _abc.Iterable[_network_pb2.Network] | None = ...,
+        removed_network_ids: _abc.Iterable[_builtins.str] | None = ...,
+        services: _abc.Iterable[Global___IngressService] | None = ...,
+        removed_service_ids: _abc.Iterable[_builtins.str] | None = ...,
+        backends: _abc.Iterable[Global___IngressBackend] | None = ...,
+        removed_task_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backends", b"backends", "complete", b"complete", "networks", b"networks", "nodes", b"nodes", "removed_network_ids", b"removed_network_ids", "removed_node_ids", b"removed_node_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Routes: _TypeAlias = Routes  # noqa: Y015
 
 @_typing.final
 class RegistryLogin(_message.Message):
@@ -439,22 +535,18 @@ class Assignments(_message.Message):
     TASKS_FIELD_NUMBER: _builtins.int
     REMOVED_TASK_IDS_FIELD_NUMBER: _builtins.int
     REVISIONS_FIELD_NUMBER: _builtins.int
-    INGRESS_FIELD_NUMBER: _builtins.int
+    ROUTES_FIELD_NUMBER: _builtins.int
     REMOVED_SECRET_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_CONFIG_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_LOGIN_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_SERVICE_IDS_FIELD_NUMBER: _builtins.int
-    NETWORKS_FIELD_NUMBER: _builtins.int
-    REMOVED_NETWORK_IDS_FIELD_NUMBER: _builtins.int
-    NODES_FIELD_NUMBER: _builtins.int
-    REMOVED_NODE_IDS_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
     VOLUME_STEPS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     store_version: _builtins.int
     """The store version that the assignments are based on. Agents reject older versions."""
     complete: _builtins.bool
-    """If true, this message replaces all assignments. Otherwise it holds only the changes."""
+    """If true, this message replaces all assignments except `routes`. Otherwise it holds only changes."""
     data_path_port: _builtins.int
     """The cluster's UDP port for VXLAN. It is set if `complete` is."""
     @_builtins.property
@@ -466,7 +558,7 @@ class Assignments(_message.Message):
         """The service revisions that the tasks refer to. Each is sent once per session."""
 
     @_builtins.property
-    def ingress(self) -> _containers.RepeatedCompositeFieldContainer[Global___IngressService]: ...
+    def routes(self) -> Global___Routes: ...
     @_builtins.property
     def removed_secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Secrets and configs that the node's tasks no longer need."""
@@ -482,18 +574,6 @@ class Assignments(_message.Message):
         """Ids of removed services. Their anonymous volumes are deleted once no container uses them."""
 
     @_builtins.property
-    def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.Network]:
-        """New or changed networks. Their labels and options are left out."""
-
-    @_builtins.property
-    def removed_network_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
-    @_builtins.property
-    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.PeerNode]:
-        """New or changed nodes, including the agent's own."""
-
-    @_builtins.property
-    def removed_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
-    @_builtins.property
     def volume_steps(self) -> _transfer_pb2.VolumeSteps:
         """Set if the node's steps have changed, or if `complete` is."""
 
@@ -506,21 +586,17 @@ class Assignments(_message.Message):
         tasks: _abc.Iterable[_task_pb2.Task] | None = ...,
         removed_task_ids: _abc.Iterable[_builtins.str] | None = ...,
         revisions: _abc.Iterable[_service_pb2.ServiceRevision] | None = ...,
-        ingress: _abc.Iterable[Global___IngressService] | None = ...,
+        routes: Global___Routes | None = ...,
         removed_secret_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_config_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_login_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_service_ids: _abc.Iterable[_builtins.str] | None = ...,
-        networks: _abc.Iterable[_network_pb2.Network] | None = ...,
-        removed_network_ids: _abc.Iterable[_builtins.str] | None = ...,
-        nodes: _abc.Iterable[_network_pb2.PeerNode] | None = ...,
-        removed_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         data_path_port: _builtins.int = ...,
         volume_steps: _transfer_pb2.VolumeSteps | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["volume_steps", b"volume_steps"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes", "volume_steps", b"volume_steps"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "ingress", b"ingress", "networks", b"networks", "nodes", b"nodes", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_network_ids", b"removed_network_ids", "removed_node_ids", b"removed_node_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "store_version", b"store_version", "tasks", b"tasks", "volume_steps", b"volume_steps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "routes", b"routes", "store_version", b"store_version", "tasks", b"tasks", "volume_steps", b"volume_steps"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -562,6 +638,7 @@ class ManagerMessage(_message.Message):
     ATTACH_FIELD_NUMBER: _builtins.int
     DETACH_FIELD_NUMBER: _builtins.int
     SENT_AT_NS_FIELD_NUMBER: _builtins.int
+    HELD_ROUTES_FIELD_NUMBER: _builtins.int
     log_unsubscribe: _builtins.str
     """Cancels the log subscription with this id."""
     detach: _builtins.str
@@ -582,6 +659,10 @@ class ManagerMessage(_message.Message):
     def image_duties(self) -> _image_pb2.ImageDuties: ...
     @_builtins.property
     def attach(self) -> _attach_pb2.AttachRequest: ...
+    @_builtins.property
+    def held_routes(self) -> Global___HeldRoutes:
+        """The routes that the agent holds after this message, if that has changed."""
+
     def __init__(
         self,
         *,
@@ -595,10 +676,11 @@ class ManagerMessage(_message.Message):
         attach: _attach_pb2.AttachRequest | None = ...,
         detach: _builtins.str = ...,
         sent_at_ns: _builtins.int = ...,
+        held_routes: Global___HeldRoutes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "held_routes", b"held_routes", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "sent_at_ns", b"sent_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "held_routes", b"held_routes", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "sent_at_ns", b"sent_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["info", "assignments", "acknowledged", "log_subscription", "log_unsubscribe", "dependencies", "image_duties", "attach", "detach"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
