@@ -73,7 +73,7 @@ class AgentSession:
 
     session_id: str
     node_id: str
-    outgoing: "asyncio.Queue[api.ManagerMessage | bytes | None]"
+    outgoing: "asyncio.Queue[api.ManagerMessage | fx.SessionSend | None]"
     close_reason: str = ""
 
 
@@ -371,7 +371,7 @@ class Manager:
             case fx.SessionSend(session_id, message, shared):
                 session = self._sessions.get(session_id)
                 if session is not None:
-                    session.outgoing.put_nowait(effect.to_bytes() if shared else message)
+                    session.outgoing.put_nowait(effect if shared or effect.is_large else message)
             case fx.SessionClose(session_id, reason):
                 session = self._forget_session(session_id)
                 if session is not None:

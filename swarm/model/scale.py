@@ -15,6 +15,10 @@ class Scale:
     prompt_listeners_max: int = 100
     # A manager remembers deleted routes for this long, for agents that reconnect.
     deletions_kept_s: float = 600.0
+    # A message with this many rows of the routing table is large. It waits for its turn while the
+    # large messages in the manager's queues have this many bytes.
+    large_message_rows: int = 500
+    queued_bytes_max: int = 64 << 20
     # A node spreads the connections to a service over at most this many tasks.
     balanced_tasks_max: int = 32
     # A node pings at most this many other nodes.

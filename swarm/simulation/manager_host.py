@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 # The minimum interval between reports of an unreachable peer, like the real transport's backoff.
 _UNREACHABLE_S = 0.2
 _SNAPSHOT_TIMEOUT_S = 5.0
+# A large message to an agent stays in the manager's queue for this long.
+_LARGE_MESSAGE_S = 0.02
 # The delay before a manager is restarted after a fatal error.
 _SUPERVISOR_S = 1.0
 
@@ -247,6 +249,8 @@ class ManagerHost(Restartable):
                     promise.set(effect)
             case fx.SessionSend(session_id):
                 self._session_send(session_id, effect.full_message())
+                if effect.is_large:
+                    self.call_later(_LARGE_MESSAGE_S, self.submit, ev.LargeMessageSent(session_id))
             case fx.SessionClose(session_id, reason):
                 stream = self._sessions.pop(session_id, None)
                 if stream is not None:

@@ -259,6 +259,8 @@ def _draw_scale(rng: random.Random) -> Scale:
         balanced_tasks_max=rng.randint(1, 3),
         pinged_nodes_max=rng.randint(1, 3),
         scored_nodes=rng.randint(1, 3),
+        large_message_rows=rng.randint(1, 10),
+        queued_bytes_max=rng.choice((1, 2_000)),
     )
 
 

@@ -37,18 +37,19 @@ class SessionHello(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     STORE_VERSION_FIELD_NUMBER: _builtins.int
-    HELD_ROUTES_FIELD_NUMBER: _builtins.int
+    ROUTES_VERSION_FIELD_NUMBER: _builtins.int
+    ROUTED_NETWORKS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Address other nodes reach this one at, without a port."""
     incarnation: _builtins.int
     """The version of the agent's last assignments. A lagging manager waits until it has caught up."""
     store_version: _builtins.int
+    routes_version: _builtins.int
+    """The last values that managers sent in these fields. The agent gets only the routes that it lacks."""
     @_builtins.property
     def description(self) -> _node_pb2.NodeDescription: ...
     @_builtins.property
-    def held_routes(self) -> Global___HeldRoutes:
-        """The routes that the agent holds from an earlier session. It gets only what it has missed."""
-
+    def routed_networks(self) -> Global___RoutedNetworks: ...
     def __init__(
         self,
         *,
@@ -56,43 +57,38 @@ class SessionHello(_message.Message):
         address: _builtins.str = ...,
         incarnation: _builtins.int = ...,
         store_version: _builtins.int = ...,
-        held_routes: Global___HeldRoutes | None = ...,
+        routes_version: _builtins.int = ...,
+        routed_networks: Global___RoutedNetworks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "held_routes", b"held_routes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "routed_networks", b"routed_networks"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "held_routes", b"held_routes", "incarnation", b"incarnation", "store_version", b"store_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "incarnation", b"incarnation", "routed_networks", b"routed_networks", "routes_version", b"routes_version", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SessionHello: _TypeAlias = SessionHello  # noqa: Y015
 
 @_typing.final
-class HeldRoutes(_message.Message):
-    """Says which routes an agent holds."""
+class RoutedNetworks(_message.Message):
+    """The networks whose services and tasks an agent holds, even if they publish no port."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    STORE_VERSION_FIELD_NUMBER: _builtins.int
-    NETWORK_IDS_FIELD_NUMBER: _builtins.int
-    store_version: _builtins.int
-    """The store version that the routes reflect. It is 0 if the agent holds none."""
+    IDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def network_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The agent also holds the services and tasks of these networks that publish no port."""
-
+    def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
-        store_version: _builtins.int = ...,
-        network_ids: _abc.Iterable[_builtins.str] | None = ...,
+        ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["network_ids", b"network_ids", "store_version", b"store_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___HeldRoutes: _TypeAlias = HeldRoutes  # noqa: Y015
+Global___RoutedNetworks: _TypeAlias = RoutedNetworks  # noqa: Y015
 
 @_typing.final
 class TaskStatusUpdate(_message.Message):
@@ -536,6 +532,7 @@ class Assignments(_message.Message):
     REMOVED_TASK_IDS_FIELD_NUMBER: _builtins.int
     REVISIONS_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
+    LATE_TASK_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_SECRET_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_CONFIG_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_LOGIN_IDS_FIELD_NUMBER: _builtins.int
@@ -559,6 +556,10 @@ class Assignments(_message.Message):
 
     @_builtins.property
     def routes(self) -> Global___Routes: ...
+    @_builtins.property
+    def late_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Other nodes learn only at their next heartbeat that these tasks are stopping."""
+
     @_builtins.property
     def removed_secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Secrets and configs that the node's tasks no longer need."""
@@ -587,6 +588,7 @@ class Assignments(_message.Message):
         removed_task_ids: _abc.Iterable[_builtins.str] | None = ...,
         revisions: _abc.Iterable[_service_pb2.ServiceRevision] | None = ...,
         routes: Global___Routes | None = ...,
+        late_task_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_secret_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_config_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_login_ids: _abc.Iterable[_builtins.str] | None = ...,
@@ -596,7 +598,7 @@ class Assignments(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes", "volume_steps", b"volume_steps"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "routes", b"routes", "store_version", b"store_version", "tasks", b"tasks", "volume_steps", b"volume_steps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "late_task_ids", b"late_task_ids", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "routes", b"routes", "store_version", b"store_version", "tasks", b"tasks", "volume_steps", b"volume_steps"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -638,13 +640,16 @@ class ManagerMessage(_message.Message):
     ATTACH_FIELD_NUMBER: _builtins.int
     DETACH_FIELD_NUMBER: _builtins.int
     SENT_AT_NS_FIELD_NUMBER: _builtins.int
-    HELD_ROUTES_FIELD_NUMBER: _builtins.int
+    ROUTES_VERSION_FIELD_NUMBER: _builtins.int
+    ROUTED_NETWORKS_FIELD_NUMBER: _builtins.int
     log_unsubscribe: _builtins.str
     """Cancels the log subscription with this id."""
     detach: _builtins.str
     """Cancels the AttachRequest with this id."""
     sent_at_ns: _builtins.int
     """The manager's time, which is set in the answer to a heartbeat."""
+    routes_version: _builtins.int
+    """Unless this is 0, the agent's routes reflect this store version after this message."""
     @_builtins.property
     def info(self) -> Global___SessionInfo: ...
     @_builtins.property
@@ -660,8 +665,8 @@ class ManagerMessage(_message.Message):
     @_builtins.property
     def attach(self) -> _attach_pb2.AttachRequest: ...
     @_builtins.property
-    def held_routes(self) -> Global___HeldRoutes:
-        """The routes that the agent holds after this message, if that has changed."""
+    def routed_networks(self) -> Global___RoutedNetworks:
+        """Set if they have changed."""
 
     def __init__(
         self,
@@ -676,11 +681,12 @@ class ManagerMessage(_message.Message):
         attach: _attach_pb2.AttachRequest | None = ...,
         detach: _builtins.str = ...,
         sent_at_ns: _builtins.int = ...,
-        held_routes: Global___HeldRoutes | None = ...,
+        routes_version: _builtins.int = ...,
+        routed_networks: Global___RoutedNetworks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "held_routes", b"held_routes", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "routed_networks", b"routed_networks"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "held_routes", b"held_routes", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "sent_at_ns", b"sent_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "routed_networks", b"routed_networks", "routes_version", b"routes_version", "sent_at_ns", b"sent_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["info", "assignments", "acknowledged", "log_subscription", "log_unsubscribe", "dependencies", "image_duties", "attach", "detach"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015

@@ -134,12 +134,15 @@ class NodeHeartbeat(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     GOODBYE_FIELD_NUMBER: _builtins.int
     RESTARTING_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     age_ns: _builtins.int
     """The age of the heartbeat when this message was sent."""
     address: _builtins.str
     goodbye: _builtins.bool
     restarting: _builtins.bool
+    session_id: _builtins.str
+    """The session that carried the heartbeat."""
     @_builtins.property
     def description(self) -> _node_pb2.NodeDescription:
         """Set when the agent has just connected or its description has changed."""
@@ -153,14 +156,43 @@ class NodeHeartbeat(_message.Message):
         address: _builtins.str = ...,
         goodbye: _builtins.bool = ...,
         restarting: _builtins.bool = ...,
+        session_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_ns", b"age_ns", "description", b"description", "goodbye", b"goodbye", "node_id", b"node_id", "restarting", b"restarting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_ns", b"age_ns", "description", b"description", "goodbye", b"goodbye", "node_id", b"node_id", "restarting", b"restarting", "session_id", b"session_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeHeartbeat: _TypeAlias = NodeHeartbeat  # noqa: Y015
+
+@_typing.final
+class SessionEnd(_message.Message):
+    """An agent's stream has ended without a goodbye."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    AGE_NS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.str
+    session_id: _builtins.str
+    age_ns: _builtins.int
+    """The age of this news when the message was sent."""
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.str = ...,
+        session_id: _builtins.str = ...,
+        age_ns: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ns", b"age_ns", "node_id", b"node_id", "session_id", b"session_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SessionEnd: _TypeAlias = SessionEnd  # noqa: Y015
 
 @_typing.final
 class RelayBatch(_message.Message):
@@ -170,19 +202,23 @@ class RelayBatch(_message.Message):
 
     NODES_FIELD_NUMBER: _builtins.int
     STATUSES_FIELD_NUMBER: _builtins.int
+    ENDED_SESSIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeHeartbeat]: ...
     @_builtins.property
     def statuses(self) -> _containers.RepeatedCompositeFieldContainer[_dispatcher_pb2.TaskStatusUpdate]: ...
+    @_builtins.property
+    def ended_sessions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SessionEnd]: ...
     def __init__(
         self,
         *,
         nodes: _abc.Iterable[Global___NodeHeartbeat] | None = ...,
         statuses: _abc.Iterable[_dispatcher_pb2.TaskStatusUpdate] | None = ...,
+        ended_sessions: _abc.Iterable[Global___SessionEnd] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes", "statuses", b"statuses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_sessions", b"ended_sessions", "nodes", b"nodes", "statuses", b"statuses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

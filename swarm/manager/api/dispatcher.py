@@ -12,6 +12,8 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
 from swarm.manager.core.dispatcher.image_peers import find_pull_peers, has_task_with
+from swarm.manager.core.effects import SessionSend
+from swarm.manager.core.events import LargeMessageSent
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, images
 from swarm.manager.core.validate.unused_images import release
 from swarm.manager.errors import Unavailable
@@ -53,7 +55,12 @@ class DispatcherApi(DispatcherServicer):
             reading = asyncio.create_task(self._read_messages(session, request_iterator))
             try:
                 while (message := await session.outgoing.get()) is not None:
-                    yield message
+                    if not isinstance(message, SessionSend):
+                        yield message
+                        continue
+                    yield message.to_bytes()
+                    if message.is_large:
+                        self._manager.submit(LargeMessageSent(session.session_id))
                 raise Unavailable(session.close_reason or "the agent ended the session")
             finally:
                 reading.cancel()

@@ -12,7 +12,7 @@ Each Ready is processed in the order that etcd/raft requires:
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -242,8 +242,16 @@ class Consensus:
     def term(self) -> int:
         return self.node.raft.term
 
-    def process_readys(self, now: float, out: list[effects.Effect]) -> list[AppliedEntry]:
-        """Process a limited amount of Raft's pending output, and return the applied entries."""
+    def process_readys(
+        self,
+        now: float,
+        out: list[effects.Effect],
+        on_entry: Callable[[AppliedEntry], None] = lambda _: None,
+    ) -> list[AppliedEntry]:
+        """Process a limited amount of Raft's pending output, and return the applied entries.
+
+        `on_entry` is called for each of them, before the next one changes the store.
+        """
         applied: list[AppliedEntry] = []
         self._start_read_rounds()
         readys = 0
@@ -251,7 +259,13 @@ class Consensus:
             if readys == _READYS_PER_TURN or _changes_in(applied) > _CHANGES_PER_TURN:
                 out.append(effects.Yield())
                 break
-            self._process_ready(self.node.ready(), now, out, applied)
+            ready = self.node.ready()
+            self._process_ready(ready, now, out)
+            for entry in ready.committed_entries:
+                applied.append(self._apply_entry(entry, out))
+                on_entry(applied[-1])
+            if ready.committed_entries:
+                self.node.applied(self.applied_index)
             readys += 1
             # An election or a ReadIndex round may have just finished, so retry the waiting reads.
             self._start_read_rounds()
@@ -259,9 +273,7 @@ class Consensus:
         self._take_snapshot_if_due(out)
         return applied
 
-    def _process_ready(
-        self, ready: Ready, now: float, out: list[effects.Effect], applied: list[AppliedEntry]
-    ) -> None:
+    def _process_ready(self, ready: Ready, now: float, out: list[effects.Effect]) -> None:
         self._update_role(ready, out)
         self._send_messages(ready.messages, out)
         self._persist_ready(ready, now, out)
@@ -269,9 +281,6 @@ class Consensus:
             self._reads.confirm_round(state.request_ctx, state.index)
         if ready.snapshot is not None:
             self._restore_snapshot(ready.snapshot, out)
-        if ready.committed_entries:
-            applied += [self._apply_entry(entry, out) for entry in ready.committed_entries]
-            self.node.applied(self.applied_index)
 
     def _update_role(self, ready: Ready, out: list[effects.Effect]) -> None:
         if ready.soft_state is None:

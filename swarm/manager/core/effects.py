@@ -92,6 +92,8 @@ class SessionSend:
     message: api.ManagerMessage
     # Additional fields of the message, serialized once and shared by many sessions.
     shared: bytes = b""
+    # If True, the core must get `LargeMessageSent` when the message has left the queue.
+    is_large: bool = False
 
     def to_bytes(self) -> bytes:
         """Serialize the message and append the pre-serialized fields shared with other agents."""

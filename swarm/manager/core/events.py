@@ -126,6 +126,13 @@ class SessionMessage:
 
 
 @dataclass(frozen=True, slots=True)
+class LargeMessageSent:
+    """The oldest large message of a session has left the manager's queue."""
+
+    session_id: str
+
+
+@dataclass(frozen=True, slots=True)
 class SessionClosed:
     session_id: str
 
@@ -147,7 +154,14 @@ class LoadMeasured:
 
 # These events carry external input, so an error in handling one must not crash the manager.
 Request = (
-    Propose | SessionMessage | Relayed | SessionOpened | SessionClosed | JoinRaft | LoadMeasured
+    Propose
+    | SessionMessage
+    | LargeMessageSent
+    | Relayed
+    | SessionOpened
+    | SessionClosed
+    | JoinRaft
+    | LoadMeasured
 )
 # An exception while handling a Raft event ends the process, as Raft's state may be corrupt.
 RaftEvent = (

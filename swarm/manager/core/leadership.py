@@ -97,12 +97,15 @@ class Leadership:
 
     def apply_reports(self, batch: api.RelayBatch, now: float, proposer: Proposer) -> None:
         """Record a batch of agent heartbeats, and propose any new task statuses to Raft."""
+        liveness = self._reconciler.liveness
         with self._catch_failure():
             for heartbeat in batch.nodes:
                 self._reconciler.record_heartbeat(heartbeat, now)
                 if self._is_urgent(heartbeat):
                     self._wake_at = now
-        if batch.nodes and self._reconciler.liveness.has_news:
+            for end in batch.ended_sessions:
+                liveness.record_session_end(end.node_id, now - end.age_ns / 1e9, end.session_id)
+        if batch.ended_sessions or (batch.nodes and liveness.has_news):
             self._wake_at = now
         transaction = _status_transaction()
         size = 0
@@ -128,6 +131,7 @@ class Leadership:
             or node.description.conditions != new.conditions
             or node.description.volumes != new.volumes
             or node.description.root_ids != new.root_ids
+            or node.description.step_results != new.step_results
         )
 
     def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:

@@ -120,8 +120,8 @@ class Reconciler:
         self._budget = budget or Budget()
         self._scale = scale or Scale()
         self._quarantine = Quarantine()
-        self.liveness = Liveness(self._quarantine)
         self._scheduler = Scheduler(self._quarantine, self._scale)
+        self.liveness = Liveness(self._quarantine, self._scale)
         self._work_queue = WorkQueue()
         self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()
@@ -209,9 +209,9 @@ class Reconciler:
             if heartbeat.goodbye and self._deregistrations.allows(heartbeat.node_id, now):
                 self.liveness.deregister_node(heartbeat.node_id, at)
             elif heartbeat.restarting:
-                self.liveness.record_restart(heartbeat.node_id, at)
+                self.liveness.record_restart(heartbeat.node_id, at, heartbeat.session_id)
             else:
-                self.liveness.record_heartbeat(heartbeat.node_id, at)
+                self.liveness.record_heartbeat(heartbeat.node_id, at, heartbeat.session_id)
 
     def quarantine_objects(self, failures: Sequence[Failure]) -> None:
         """Quarantine objects that raised exceptions outside the reconciler."""

@@ -37,7 +37,6 @@ _USERS_FIRST_S = 0.005
 _DISK_FULL_TRANSFER_RETRY_S = 60.0
 # The maximum number of times to apply and propose log entries while handling one event.
 _ROUNDS_MAX = 4
-_NO_STATUSES = api.StatusAck()
 
 
 class ManagerCore:
@@ -61,14 +60,14 @@ class ManagerCore:
     ) -> None:
         self.raft_id = raft_id
         self.consensus = Consensus(raft_id, storage, store, rng, nonce, timing or Timing())
-        self.sessions = Sessions()
+        self._scale = scale or Scale()
+        self.sessions = Sessions(self._scale)
         self._limit_warned_at: dict[str, float] = {}
         self._known_store = store
         # Maps every open session to its node, even before the agent has sent its first message.
         self._node_id_by_session: dict[str, str] = {}
         self._ids = ids
         self._budget = budget or Budget()
-        self._scale = scale or Scale()
         self._proposer = Proposer()
         self._leadership: Leadership | None = None
         self._forwarder = StatusForwarder()
@@ -141,10 +140,11 @@ class ManagerCore:
                 self._handle_raft_event(event, now, out)
         users_first = self._users_go_first(now)
         for _ in range(_ROUNDS_MAX):
-            entries = self.consensus.process_readys(now, out)
+            entries = self.consensus.process_readys(
+                now, out, lambda entry: self.sessions.apply_changes(entry.changes, self.store, now)
+            )
             if self.store is not self._known_store:
                 self._known_store = self.store
-                self.sessions.store_restored(self.store, now)
                 self._forwarder.store_replaced(self.store, set(self._node_id_by_session.values()))
             for entry in entries:
                 self._on_applied(entry, now, out)
@@ -198,10 +198,13 @@ class ManagerCore:
                 self._on_agent_message(event, now, now_ns, out)
             case ev.Relayed():
                 self._on_relayed(event, now, out)
+            case ev.LargeMessageSent():
+                self.sessions.large_message_sent(event.session_id)
             case ev.SessionOpened():
                 self._node_id_by_session[event.session_id] = event.node_id
             case ev.SessionClosed():
-                self._node_id_by_session.pop(event.session_id, None)
+                if node_id := self._node_id_by_session.pop(event.session_id, None):
+                    self._forwarder.add_session_end(node_id, event.session_id, now)
                 self.sessions.close_session(event.session_id)
             case ev.LoadMeasured():
                 if self._leadership is not None:
@@ -275,36 +278,28 @@ class ManagerCore:
         node_id = self._node_id_by_session.get(event.session_id)
         if node_id is None:
             return
-        message = event.message
+        session_id, message = event.session_id, event.message
         self._enforce_limits(node_id, message, now, out)
-        match message.WhichOneof("kind"):
+        kind = message.WhichOneof("kind")
+        if kind == "hello" and self._is_superseded(message.hello, out):
+            self._close_session(session_id, "this cluster was replaced by a newer one", out)
+            return
+        self._forwarder.add_heartbeat(node_id, session_id, message, now)
+        match kind:
             case "hello":
-                hello = message.hello
-                if self._is_superseded(hello, out):
-                    self._close_session(
-                        event.session_id, "this cluster was replaced by a newer one", out
-                    )
-                    return
-                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
-                row = self.store.node(node_id)
+                hello, row = message.hello, self.store.node(node_id)
                 self._forwarder.add_description(node_id, hello.description, hello.address, row)
-                older = self.sessions.open_session(event.session_id, node_id, hello, now)
+                older = self.sessions.open_session(session_id, node_id, hello, now)
                 if older is not None:
                     self._close_session(older, "the agent has connected again", out)
             case "heartbeat":
-                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
-                answer = api.ManagerMessage(acknowledged=_NO_STATUSES, sent_at_ns=now_ns)
-                out.append(fx.SessionSend(event.session_id, answer))
+                out.append(self.sessions.answer_heartbeat(session_id, self.store, now, now_ns))
             case "description":
-                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
                 row = self.store.node(node_id)
                 self._forwarder.add_description(node_id, message.description, "", row)
-            case "goodbye":
-                self._forwarder.add_heartbeat(node_id, now, goodbye=True)
             case "statuses":
-                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
                 updates = message.statuses.updates
-                unstored = self.sessions.ingest_statuses(event.session_id, updates, self.store, now)
+                unstored = self.sessions.ingest_statuses(session_id, updates, self.store, now)
                 self._forwarder.add_statuses(unstored)
             case _:
                 pass
@@ -370,10 +365,9 @@ class ManagerCore:
         out.append(fx.SessionClose(session_id, reason))
 
     def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
-        """Pass an applied entry to waiting clients, agent sessions and the reconciler."""
+        """Pass an applied entry to waiting clients and the reconciler."""
         out.extend(self._proposer.on_applied(entry.index, entry.results))
         if entry.changes:
-            self.sessions.apply_changes(entry.changes, self.store, now)
             self._report_failures(out)
             self._drop_stored_reports(entry.changes)
         if self._leadership is not None:

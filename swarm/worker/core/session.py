@@ -96,6 +96,9 @@ class Session:
 
     def __init__(self, rng: Rng, times: SessionTimes, outbox: Outbox) -> None:
         self.position = (0, 0)
+        # Both say which routes the agent holds, so that a new session sends only the others.
+        self._routes_version = 0
+        self._routed_networks = api.RoutedNetworks()
         self._rng = rng
         self._times = times
         self._outbox = outbox
@@ -241,6 +244,8 @@ class Session:
             address=self._address,
             incarnation=incarnation,
             store_version=store_version,
+            routes_version=self._routes_version,
+            routed_networks=self._routed_networks,
         )
         self._out.append(effects.Connect(self._session, address))
         self._out += self._send_message(api.AgentMessage(hello=hello))
@@ -300,6 +305,11 @@ class Session:
                 self._out.append(effects.Detach(message.detach))
             case _:
                 pass
+        # The session has ended if the message was rejected.
+        if message.routes_version and self._session is not None:
+            self._routes_version = message.routes_version
+            if message.HasField("routed_networks"):
+                self._routed_networks.CopyFrom(message.routed_networks)
 
     def _on_info(self, info: api.SessionInfo, now: float) -> None:
         period_s = info.heartbeat_period_ns / 1e9
@@ -359,6 +369,7 @@ class Session:
     def reject_assignments(self, reason: str, now: float) -> list[effects.Effect | SessionRequest]:
         """Disconnect from a manager that sent invalid assignments, and try another one."""
         self._out = []
+        self._routes_version = 0
         if self._session is not None:
             self._give_up(reason, now)
         return self._out

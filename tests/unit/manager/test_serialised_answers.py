@@ -15,9 +15,7 @@ from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.core.effects import SessionSend
 
 ALONE = api.ManagerMessage(assignments=api.Assignments(complete=True, store_version=7))
-SHARED = api.ManagerMessage(
-    assignments=api.Assignments(ingress=[api.IngressService(service_id="web")])
-)
+SHARED = api.ManagerMessage(assignments=api.Assignments(routes=api.Routes(removed_task_ids=["t1"])))
 
 
 class Dispatcher(DispatcherServicer):
@@ -40,5 +38,5 @@ async def test_shared_and_own_parts_arrive_as_one_message() -> None:
     finally:
         await server.stop(None)
     assert alone == ALONE
-    expected = api.Assignments(complete=True, store_version=7, ingress=SHARED.assignments.ingress)
+    expected = api.Assignments(complete=True, store_version=7, routes=SHARED.assignments.routes)
     assert both == api.ManagerMessage(assignments=expected)

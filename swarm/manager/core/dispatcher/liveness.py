@@ -1,6 +1,9 @@
 """The leader's failure detector, which marks nodes READY, RESTARTING or DOWN based on heartbeats.
 
 Heartbeats are never stored. Only a change of a node's state is written to the store.
+
+A large cluster has a longer heartbeat period. A dead machine is still noticed soon, because gRPC's
+own pings fail and end its session.
 """
 
 from __future__ import annotations
@@ -9,15 +12,17 @@ import heapq
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from math import inf
 
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.limits import RESTARTS_PER_NODE
 from swarm.model.rate_limit import TokenBucket
+from swarm.model.scale import Scale
 from swarm.model.units import NS_PER_SECOND
 
-DEFAULT_PERIOD_NS = NS_PER_SECOND
+_DEFAULT_PERIOD_NS = NS_PER_SECOND
 # A node times out after this many heartbeat periods of silence. The goal is to mark a dead node
 # down within five periods, including half a period to commit its new state.
 PERIODS = 4.5
@@ -32,6 +37,20 @@ SILENT = "heartbeat failure"
 DEREGISTERED = "the node has logged off"
 RESTARTING = "swarmd is restarting"
 NOT_RESTARTED = "swarmd was stopped and hasn't returned"
+
+
+def heartbeat_period_ns(view: View, scale: Scale) -> int:
+    """Return the agents' heartbeat period, which grows with the cluster in whole seconds."""
+    return max(
+        _configured_period_ns(view),
+        len(view.nodes()) // scale.nodes_per_heartbeat_s * NS_PER_SECOND,
+    )
+
+
+def _configured_period_ns(view: View) -> int:
+    cluster = view.cluster()
+    period_ns = cluster.spec.heartbeat_period_ns if cluster is not None else 0
+    return period_ns if period_ns > 0 else _DEFAULT_PERIOD_NS
 
 
 @dataclass(slots=True)
@@ -65,8 +84,12 @@ class _Watched:
     gone_at: float | None = None
     # Extra seconds before this node times out, granted when most nodes stop responding at once.
     held: float = 0.0
-    # True if the node is in the heap of heartbeat deadlines.
-    queued: bool = False
+    # The time of the node's entry in the heap of deadlines. Its other entries are outdated.
+    queued_for: float = inf
+    # The time of the last heartbeat in each session that may still be open.
+    seen_by_session: dict[str, float] = field(default_factory=dict[str, float])
+    # The time at which the node's last session ended, less the leader's stall time until then.
+    disconnected_at: float = inf
     restarts: TokenBucket = field(default_factory=lambda: TokenBucket(RESTARTS_PER_NODE))
 
     @property
@@ -85,9 +108,10 @@ class Liveness:
     is requeued if the node has sent a heartbeat since.
     """
 
-    def __init__(self, quarantine: Quarantine | None = None) -> None:
+    def __init__(self, quarantine: Quarantine | None = None, scale: Scale | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
-        self._period = DEFAULT_PERIOD_NS / 1e9
+        self._scale = scale or Scale()
+        self._period = self._configured_period = _DEFAULT_PERIOD_NS / 1e9
         self._shift = 0.0
         self._nodes: dict[str, _Watched] = {}
         self._heap: list[tuple[float, str]] = []
@@ -96,7 +120,7 @@ class Liveness:
 
     def start(self, view: View, now: float) -> None:
         """Start monitoring heartbeats on a new leader. Every node's timeout starts from now."""
-        self.__init__(self._quarantine)
+        self.__init__(self._quarantine, self._scale)
         self._set_period(view, now)
         for node in view.nodes():
             with self._quarantine.guard(api.TABLE_NODE, node.id):
@@ -108,10 +132,10 @@ class Liveness:
             row = change.row
             if isinstance(row, api.Node):
                 self._node_changed(row.id, change.new, now)
-            elif isinstance(row, api.Cluster):
+            if isinstance(row, api.Node | api.Cluster):
                 self._set_period(view, now)
 
-    def record_heartbeat(self, node_id: str, at: float) -> None:
+    def record_heartbeat(self, node_id: str, at: float, session_id: str = "") -> None:
         """Record a heartbeat that a manager received at time `at`."""
         node = self._nodes.get(node_id)
         if node is None or (node.gone_at is not None and at < node.gone_at):
@@ -119,16 +143,37 @@ class Liveness:
         if at > node.last_seen or node.observed != api.NODE_STATE_READY:
             node.last_seen = max(at, node.last_seen)
             node.shift = self._shift
-        node.gone_at, node.held = None, 0.0
+        node.gone_at, node.held, node.disconnected_at = None, 0.0, inf
+        if session_id not in node.seen_by_session:
+            self._forget_silent_sessions(node, at)
+        node.seen_by_session[session_id] = at
         self._set_state(node_id, node, api.NODE_STATE_READY, "")
         self._queue_deadline(node_id, node, at)
 
-    def record_restart(self, node_id: str, at: float) -> None:
+    def record_session_end(self, node_id: str, at: float, session_id: str) -> None:
+        """Shorten a node's timeout to that of a small cluster if it has no session left.
+
+        A manager may notice the end of a session long after the agent has opened the next one.
+        """
+        node = self._nodes.get(node_id)
+        if node is None or node.seen_by_session.pop(session_id, None) is None:
+            return
+        self._forget_silent_sessions(node, at)
+        if not node.seen_by_session:
+            node.disconnected_at = at - self._shift
+            self._queue_deadline(node_id, node, at)
+
+    def _forget_silent_sessions(self, node: _Watched, now: float) -> None:
+        """Drop the sessions whose end nobody will report, because their manager has died."""
+        sessions = node.seen_by_session.items()
+        node.seen_by_session = {key: at for key, at in sessions if at > now - self.timeout}
+
+    def record_restart(self, node_id: str, at: float, session_id: str = "") -> None:
         """Start a node's grace period. Repeating the announcement doesn't extend the period."""
         node = self._nodes.get(node_id)
         if node is None or node.down or node.restarting:
             return
-        self.record_heartbeat(node_id, at)
+        self.record_heartbeat(node_id, at, session_id)
         if node.restarts.try_acquire(node.last_seen):
             node.gone_at = at
             self._set_state(node_id, node, api.NODE_STATE_RESTARTING, RESTARTING)
@@ -174,16 +219,15 @@ class Liveness:
         return self._period * PERIODS
 
     def _set_period(self, view: View, now: float) -> None:
-        cluster = view.cluster()
-        period_ns = cluster.spec.heartbeat_period_ns if cluster is not None else 0
-        period = (period_ns if period_ns > 0 else DEFAULT_PERIOD_NS) / 1e9
+        self._configured_period = _configured_period_ns(view) / 1e9
+        period = heartbeat_period_ns(view, self._scale) / 1e9
         if period == self._period:
             return
         self._period = period
         # Restart every node's timeout, because agents have been using the old heartbeat period.
         self._heap.clear()
         for node_id, node in self._nodes.items():
-            node.queued = False
+            node.queued_for = inf
             if not node.down:
                 node.last_seen, node.shift = now, self._shift
                 self._queue_deadline(node_id, node, now)
@@ -197,13 +241,13 @@ class Liveness:
             self._queue_deadline(node.id, watched, now)
 
     def _queue_deadline(self, node_id: str, node: _Watched, now: float) -> None:
-        if node.queued:
-            return
-        node.queued, at = True, self._deadline_of(node)
+        at = self._deadline_of(node)
         if node.restarting:
             # Check early, because the usual timeout applies again as soon as the node returns.
             at = min(at, now + self.timeout)
-        heapq.heappush(self._heap, (at, node_id))
+        if at < node.queued_for:
+            node.queued_for = at
+            heapq.heappush(self._heap, (at, node_id))
 
     def _node_changed(self, node_id: str, new: object, now: float) -> None:
         if not isinstance(new, api.Node):
@@ -217,8 +261,12 @@ class Liveness:
         self._set_state(node_id, watched, watched.observed, watched.message)
 
     def _deadline_of(self, node: _Watched) -> float:
-        timeout = max(self.timeout, RESTART_GRACE_S) if node.restarting else self.timeout
-        return node.last_seen + timeout + node.held + (self._shift - node.shift)
+        if node.restarting:
+            deadline = node.last_seen - node.shift + max(self.timeout, RESTART_GRACE_S)
+        else:
+            after_session = node.disconnected_at + self._configured_period * PERIODS
+            deadline = min(node.last_seen - node.shift + self.timeout, after_session)
+        return deadline + node.held + self._shift
 
     def _set_state(
         self, node_id: str, node: _Watched, state: api.NodeState.ValueType, message: str
@@ -258,11 +306,11 @@ class Liveness:
         """Pop and return the nodes that timed out. Requeue those with a newer heartbeat."""
         overdue: list[str] = []
         while self._heap and self._heap[0][0] <= now:
-            _, node_id = heapq.heappop(self._heap)
+            at, node_id = heapq.heappop(self._heap)
             node = self._nodes.get(node_id)
-            if node is None:
+            if node is None or node.queued_for != at:
                 continue
-            node.queued = False
+            node.queued_for = inf
             if node.down:
                 continue
             if self._deadline_of(node) <= now:

@@ -2,7 +2,8 @@
 
 A newly connected agent receives SessionInfo and all its assignments, as soon as this manager's
 state is at least as recent as the agent's. After that it receives only changes. These are batched
-for up to 100 ms, but the first change after an idle period is sent immediately.
+for up to 100 ms, but the first change after an idle period is sent immediately. Routes that many
+nodes need wait for each node's next heartbeat.
 """
 
 from __future__ import annotations
@@ -13,11 +14,10 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.data_paths import data_path_port
-from swarm.manager.core.dispatcher.liveness import DEFAULT_PERIOD_NS
-from swarm.manager.core.dispatcher.reach import ReachTable
+from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns
 from swarm.manager.core.dispatcher.reports import Reports
+from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate, incarnation_of
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
-from swarm.manager.core.dispatcher.subscriptions import Subscriptions
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
@@ -28,7 +28,8 @@ from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.manager.core.volumes.records import active_on_node
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.roots import trusted_root_ids, trusted_roots
-from swarm.model.tasks import is_terminal
+from swarm.model.scale import Scale
+from swarm.model.tasks import is_desired_running, is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1
@@ -37,9 +38,10 @@ BATCH_S = 0.1
 UNKNOWN_IMAGE_GRACE_S = 60.0
 # If building an agent's messages raises an exception, retry after this many seconds.
 FLUSH_RETRY_S = 30.0
-# Yield to the event loop after sending this many bytes of routing data. Every new agent gets the
-# whole routing table, which is about 6 MB for 100,000 tasks.
+# Yield to the event loop after sending this many bytes of routes. A new node of a large cluster gets
+# several megabytes.
 _SHARED_PER_TURN = 16 << 20
+_NO_STATUSES = api.StatusAck()
 
 
 @dataclass(slots=True)
@@ -76,7 +78,7 @@ class _Session:
     removed_services: dict[str, None] = field(default_factory=dict[str, None])
     sent_revisions: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     dependencies: SentDependencies = field(default_factory=SentDependencies)
-    reach_number: int = 0
+    heartbeat_period_ns: int = 0
     flushed_at: float = float("-inf")
     # When to send the next message to the agent, or None if there is nothing to send.
     due_at: float | None = None
@@ -84,7 +86,6 @@ class _Session:
     def start_over(self) -> None:
         """Send the agent its full state next time, instead of only the changes."""
         self.owes_info = self.owes_complete = self.owes_duties = True
-        self.reach_number = 0
         self.sent_revisions.clear()
 
 
@@ -94,20 +95,15 @@ class Sessions:
     Times are monotonic seconds. Returned messages are shared and must not be modified.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, scale: Scale | None = None) -> None:
+        self._scale = scale or Scale()
+        self._view: View | None = None
         self._sessions: dict[str, _Session] = {}
         self._session_by_node: dict[str, _Session] = {}
         self._due: list[tuple[float, str]] = []
         # Remembers which objects have caused an exception, so that each is reported only once.
         self.quarantine = Quarantine()
-        self._reach = ReachTable(self.quarantine)
-        self._subscriptions = Subscriptions()
-        # The times of the next and the previous refresh of the routing table.
-        self._reach_due: float | None = None
-        self._reach_done = float("-inf")
-        # Caches serialized routing updates, so that agents at the same version can share one.
-        self._reach_deltas: dict[int, bytes] = {}
-        self._started = False
+        self._feeds = RouteFeeds(self._scale, self.quarantine)
         # The ids of sessions whose agent has seen a newer state than this manager has.
         self._behind: dict[str, None] = {}
         self._managers: Sequence[api.ManagerAddress] | None = None
@@ -121,9 +117,9 @@ class Sessions:
         older = self._session_by_node.get(node_id)
         if older is not None:
             self.close_session(older.id)
-        session = _Session(
-            session_id, node_id, hello.incarnation, hello.store_version, Reports(node_id)
-        )
+        seen_version = max(hello.store_version, hello.routes_version)
+        session = _Session(session_id, node_id, hello.incarnation, seen_version, Reports(node_id))
+        self._feeds.open_feed(session_id, node_id, hello)
         self._sessions[session_id] = self._session_by_node[node_id] = session
         self._schedule_flush(session, now)
         return older.id if older is not None else None
@@ -132,25 +128,30 @@ class Sessions:
         session = self._sessions.pop(session_id, None)
         if session is not None:
             self._behind.pop(session_id, None)
+            self._feeds.close_feed(session_id)
             if self._session_by_node.get(session.node_id) is session:
                 del self._session_by_node[session.node_id]
                 self._slot_volumes.remove_id(session.node_id)
-                self._subscriptions.reset_node(session.node_id)
 
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
-        """Schedule messages for the agents that are affected by store changes."""
+        """Schedule messages for the agents that a log entry affects.
+
+        Call this after each entry, before the next one is applied.
+        """
+        if view is not self._view:
+            self._adopt_store(view, now)
+            return
         for change in changes:
             self.quarantine.lift_if_changed(change)
             with self.quarantine.guard(*subject_of(change.row)):
                 self._apply_change(change, view, now)
-        if self._reach.is_dirty and self._reach_due is None:
-            self._reach_due = max(now, self._reach_done + BATCH_S)
+        node_ids = self._feeds.table.apply_changes(changes, now)
+        for session in filter(None, map(self._session_by_node.get, node_ids)):
+            self._schedule_flush(session, now)
         for session_id in list(self._behind):
             self._schedule_flush(self._sessions[session_id], now)
 
     def _apply_change(self, change: StoreChange, view: View, now: float) -> None:
-        if self._started:
-            self._reach.apply_change(change, view)
         row = change.row
         if isinstance(row, api.Task):
             self._task_changed(change.old, change.new, row, now)
@@ -164,19 +165,16 @@ class Sessions:
             self._image_changed(change.old, change.new, now)
         elif isinstance(row, api.Transfer):
             self._transfer_changed(change.old, row, now)
-        elif isinstance(row, api.Network):
-            # An agent must learn about a new network before it can start a task on it.
-            self._reach_due = now
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
         elif isinstance(row, api.Cluster) and _affects_session_info(change.old, change.new):
             self._resend_info(now)
 
-    def store_restored(self, view: View, now: float) -> None:
-        """Resend the full state to every agent after a snapshot has replaced the store."""
-        self._managers = None
-        self._started = False
+    def _adopt_store(self, view: View, now: float) -> None:
+        """Begin to follow a store. If a snapshot has replaced the old one, agents start over."""
+        self._view, self._managers = view, None
+        self._feeds.adopt_store(view, now)
         for session in self._sessions.values():
             session.start_over()
             session.reports.store_replaced(view)
@@ -198,6 +196,28 @@ class Sessions:
             self._schedule_flush(session, now)
         return reported
 
+    def answer_heartbeat(self, session_id: str, view: View, now: float, now_ns: int) -> SessionSend:
+        """Return the answer to a heartbeat, which carries the routes that the agent lacks."""
+        answer = api.ManagerMessage(acknowledged=_NO_STATUSES, sent_at_ns=now_ns)
+        session = self._sessions.get(session_id)
+        # An agent's own tasks must not arrive later than their routes. They are due soon anyway.
+        if session is None or session.owes_complete or session.tasks:
+            return SessionSend(session_id, answer)
+        # Agents learn one by one that the period has grown with the cluster.
+        if session.heartbeat_period_ns != heartbeat_period_ns(view, self._scale):
+            session.owes_info = True
+            self._schedule_flush(session, now)
+        routes = self._feeds.take_update(session_id)
+        if routes is None:
+            return SessionSend(session_id, answer)
+        if routes.has_news:
+            answer.assignments.incarnation = incarnation_of(view)
+            answer.assignments.store_version = view.store_version
+        return routes.attach_to(answer)
+
+    def large_message_sent(self, session_id: str) -> None:
+        self._feeds.large_message_sent(session_id)
+
     def _next_session(self) -> float | None:
         while self._due:
             at, session_id = self._due[0]
@@ -210,7 +230,11 @@ class Sessions:
     def flush(self, view: View, now: float) -> Flush:
         """Return the messages that are ready to be sent to agents, up to a size limit."""
         flush = Flush()
-        self._refresh_reach(view, now)
+        if view is not self._view:
+            self._adopt_store(view, now)
+        if (waiting_id := self._feeds.pop_waiting()) is not None:
+            self._schedule_at(self._sessions[waiting_id], now)
+            flush.more = True
         shared = 0
         while (at := self._next_session()) is not None and at <= now:
             if shared > _SHARED_PER_TURN:
@@ -223,6 +247,7 @@ class Sessions:
             if attempt.failed:
                 # Try to send the full state again later. Until then, the agent keeps its tasks.
                 session.start_over()
+                self._feeds.start_over(session.id)
                 self._schedule_at(session, now + FLUSH_RETRY_S)
             elif self.quarantine.contains(api.TABLE_NODE, session.node_id):
                 self.quarantine.lift((api.TABLE_NODE, session.node_id))
@@ -243,20 +268,15 @@ class Sessions:
             return 0
         if session.owes_complete:
             self._index_slot_volumes(node)
-            self._subscriptions.reset_node(node.id, view.tasks_of_node(node.id))
         messages: list[SessionSend] = []
 
-        def send(message: api.ManagerMessage, shared: bytes = b"") -> None:
-            messages.append(SessionSend(session.id, message, shared))
+        def send(message: api.ManagerMessage) -> None:
+            messages.append(SessionSend(session.id, message))
 
         if session.owes_info:
             send(api.ManagerMessage(info=self._session_info(session, node, view)))
-        reach = self._reach_delta(session)
-        assignments = self._build_assignments(session, view, more=bool(reach))
-        if assignments is not None:
-            for unsent in session.dependencies.unsent_messages(view):
-                send(api.ManagerMessage(dependencies=unsent))
-            send(api.ManagerMessage(assignments=assignments), reach)
+        if (routes := self._feeds.take_update(session.id)) is not None:
+            messages += self._assignment_messages(session, routes, view)
         if session.owes_duties:
             for duties in self._new_duties(session, node, view, now):
                 send(duties)
@@ -267,7 +287,21 @@ class Sessions:
         if messages:
             session.flushed_at = now
         flush.messages += messages
-        return len(reach)
+        return sum(len(message.shared) for message in messages)
+
+    def _assignment_messages(
+        self, session: _Session, routes: RouteUpdate, view: View
+    ) -> list[SessionSend]:
+        assignments = self._build_assignments(session, view, more=routes.has_news)
+        if assignments is None:
+            return []
+        return [
+            *(
+                SessionSend(session.id, api.ManagerMessage(dependencies=unsent))
+                for unsent in session.dependencies.unsent_messages(view)
+            ),
+            routes.attach_to(api.ManagerMessage(assignments=assignments)),
+        ]
 
     def _task_changed(self, old: object, new: object, row: api.Task, now: float) -> None:
         session = self._session_by_node.get(row.node_id)
@@ -282,8 +316,6 @@ class Sessions:
         is_over = after is None or is_terminal(after)
         if is_over and session.dependencies.has_needs(row.id):
             session.dependencies.set_needs(row.id, ())
-            is_news = True
-        if row.addresses and self._subscriptions.track_task(row.node_id, row.id, after):
             is_news = True
         if is_news or acknowledged:
             self._schedule_flush(session, now)
@@ -356,24 +388,6 @@ class Sessions:
             session.owes_info = True
             self._schedule_flush(session, now)
 
-    def _refresh_reach(self, view: View, now: float) -> None:
-        """Recompute the routing table. This can be slow, so it happens at most every 100 ms."""
-        if not self._started:
-            self._started = True
-            self._reach = ReachTable(self.quarantine)
-            self._reach.start(view)
-        elif self._reach_due is None or now < self._reach_due:
-            return
-        self._reach_due, self._reach_done = None, now
-        before = self._reach.number
-        for service_id, network_id in self._reach.refresh(view):
-            for node_id in self._subscriptions.mark_changed(service_id, network_id):
-                self._schedule_flush(self._session_by_node[node_id], now)
-        self._reach_deltas.clear()
-        if self._reach.number != before:
-            for session in self._sessions.values():
-                self._schedule_flush(session, now)
-
     def _schedule_flush(self, session: _Session, now: float) -> None:
         self._schedule_at(session, max(now, session.flushed_at + BATCH_S))
 
@@ -386,9 +400,10 @@ class Sessions:
         cluster = view.cluster() or api.Cluster()
         if self._managers is None:
             self._managers = manager_addresses(view)
+        session.heartbeat_period_ns = heartbeat_period_ns(view, self._scale)
         return api.SessionInfo(
             session_id=session.id,
-            heartbeat_period_ns=cluster.spec.heartbeat_period_ns or DEFAULT_PERIOD_NS,
+            heartbeat_period_ns=session.heartbeat_period_ns,
             managers=self._managers,
             node=node,
             root_ids=trusted_root_ids(cluster),
@@ -420,14 +435,6 @@ class Sessions:
             return []
         session.duties = duties
         return [api.ManagerMessage(image_duties=duties)]
-
-    def _reach_delta(self, session: _Session) -> bytes:
-        """Return the serialized routing updates that the agent hasn't received yet."""
-        since, session.reach_number = session.reach_number, self._reach.number
-        lacking = self._reach_deltas.get(since)
-        if lacking is None:
-            lacking = self._reach_deltas[since] = b"".join(self._reach.entries_since(since))
-        return lacking + self._subscriptions.pop_unsent(session.node_id, self._reach)
 
     def _build_assignments(
         self, session: _Session, view: View, *, more: bool
@@ -464,8 +471,9 @@ class Sessions:
         session.owes_steps = False
         if not complete and not any(news):
             return None
+        stopping = (task for task in tasks if not (is_desired_running(task) or is_terminal(task)))
         return api.Assignments(
-            incarnation=_incarnation_of(view),
+            incarnation=incarnation_of(view),
             store_version=view.store_version,
             complete=complete,
             tasks=tasks,
@@ -477,6 +485,7 @@ class Sessions:
             removed_service_ids=services,
             data_path_port=data_path_port(view) if complete else 0,
             volume_steps=steps,
+            late_task_ids=[t.id for t in stopping if self._feeds.table.is_announced_late(t)],
         )
 
 
@@ -497,7 +506,7 @@ def _unsent_revisions(
 def _is_behind(session: _Session, view: View) -> bool:
     """Return True if the agent has seen a newer cluster state than this manager has."""
     seen = (session.seen_incarnation, session.seen_revision)
-    return seen > (_incarnation_of(view), view.store_version)
+    return seen > (incarnation_of(view), view.store_version)
 
 
 def _is_assigned(task: api.Task) -> bool:
@@ -512,11 +521,6 @@ def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
     if not _is_assigned(new):
         return False
     return not _is_assigned(old) or (old.desired_state, old.stop) != (new.desired_state, new.stop)
-
-
-def _incarnation_of(view: View) -> int:
-    cluster = view.cluster()
-    return cluster.incarnation if cluster is not None else 0
 
 
 def _affects_session_info(old: object, new: object) -> bool:

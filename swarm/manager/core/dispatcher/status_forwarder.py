@@ -1,6 +1,6 @@
 """Buffer agents' heartbeats and task statuses, and forward them to the leader.
 
-Heartbeats are sent once. Task statuses and node descriptions are resent until they appear in the
+Heartbeats and the ends of sessions are sent once. Task statuses and node descriptions are resent until they appear in the
 store. Only the latest status of each task is kept.
 """
 
@@ -21,6 +21,7 @@ REPEAT_S = 1.0
 @dataclass(slots=True)
 class _Heartbeat:
     at: float
+    session_id: str
     goodbye: bool
     restarting: bool
 
@@ -45,15 +46,23 @@ class _Description:
 class StatusForwarder:
     def __init__(self) -> None:
         self._heartbeats: dict[str, _Heartbeat] = {}
+        # Maps the id of each ended session to its node and the time of its end.
+        self._ends: dict[str, tuple[str, float]] = {}
         self._described: dict[str, _Description] = {}
         self._statuses: dict[str, api.TaskStatusUpdate] = {}
         self._sent: dict[str, tuple[api.TaskStatusUpdate, float]] = {}
         self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
 
     def add_heartbeat(
-        self, node_id: str, now: float, *, goodbye: bool = False, restarting: bool = False
+        self, node_id: str, session_id: str, message: api.AgentMessage, now: float
     ) -> None:
-        self._heartbeats[node_id] = _Heartbeat(now, goodbye, restarting)
+        """Record that an agent has sent a message, which shows that it is alive."""
+        goodbye = message.HasField("goodbye")
+        restarting = message.restarting and not goodbye
+        self._heartbeats[node_id] = _Heartbeat(now, session_id, goodbye, restarting)
+
+    def add_session_end(self, node_id: str, session_id: str, now: float) -> None:
+        self._ends[session_id] = (node_id, now)
 
     def add_description(
         self, node_id: str, description: api.NodeDescription, address: str, stored: api.Node | None
@@ -108,14 +117,18 @@ class StatusForwarder:
                 break
             del self._sent[task_id]
             self._statuses.setdefault(task_id, update)
-        if not self._heartbeats and not self._statuses:
+        if not (self._heartbeats or self._statuses or self._ends):
             return None
         batch = api.RelayBatch(statuses=self._statuses.values())
         for node_id, heartbeat in self._heartbeats.items():
             batch.nodes.append(self._build_heartbeat(node_id, heartbeat, now))
+        for session_id, (node_id, at) in self._ends.items():
+            age_ns = int((now - at) * 1e9)
+            batch.ended_sessions.add(node_id=node_id, session_id=session_id, age_ns=age_ns)
         self._sent |= {task_id: (update, now) for task_id, update in self._statuses.items()}
         self._statuses = {}
         self._heartbeats = {}
+        self._ends = {}
         return batch
 
     def _build_heartbeat(
@@ -127,6 +140,7 @@ class StatusForwarder:
         """
         node = api.NodeHeartbeat(
             node_id=node_id,
+            session_id=heartbeat.session_id,
             age_ns=int((now - heartbeat.at) * 1e9),
             goodbye=heartbeat.goodbye,
             restarting=heartbeat.restarting,
@@ -150,3 +164,5 @@ class StatusForwarder:
         for task_id, (update, _) in self._sent.items():
             self._statuses.setdefault(task_id, update)
         self._sent.clear()
+        # The new leader has never heard of these sessions.
+        self._ends.clear()

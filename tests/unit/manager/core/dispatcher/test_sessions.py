@@ -82,8 +82,7 @@ class Manager:
 
     def next_flush(self):
         """Return the time at which the next message is due, if any is."""
-        times = (self.sessions._next_session(), self.sessions._reach_due)
-        return min((at for at in times if at is not None), default=None)
+        return self.sessions._next_session()
 
     def outstanding(self):
         """Return the statuses that haven't been acknowledged yet."""
@@ -134,7 +133,7 @@ def test_new_session_gets_info_then_all_assignments(manager):
     assert (assignments.incarnation, assignments.store_version) == (3, manager.store.store_version)
     assert [task.id for task in assignments.tasks] == ["t1", "t2"]
     assert [row.id for row in assignments.revisions] == ["web.1", "db.1"]
-    assert [entry.service_id for entry in assignments.ingress] == ["web"]
+    assert [row.service_id for row in assignments.routes.services] == ["web"]
     assert manager.next_flush() is None
 
 
@@ -231,12 +230,10 @@ def test_the_ingress_table_follows_tasks_and_is_sent_to_all(opened):
     flushed = opened.flush_all()
     assert [session for session, _ in flushed] == ["s", "s2"]
     for _, message in flushed:
-        (entry,) = message.assignments.ingress
-        assert (entry.service_id, entry.ports[0].published_port) == ("web", 8080)
-        assert [(b.task_id, b.endpoints[0].port) for b in entry.backends] == [("t1", 31000)]
+        (row,) = message.assignments.routes.backends
+        assert (row.service_id, row.task_id, row.endpoints[0].port) == ("web", "t1", 31000)
     opened.change(opened.store.task("t1"), desired_state=api.TASK_STATE_SHUTDOWN)
-    (entry,) = opened.later("s2")["assignments"].ingress
-    assert list(entry.backends) == []
+    assert opened.later("s2")["assignments"].routes == api.Routes(removed_task_ids=["t1"])
 
 
 def test_backends_on_down_node_are_dropped_until_it_returns(opened):
@@ -246,19 +243,11 @@ def test_backends_on_down_node_are_dropped_until_it_returns(opened):
     node.CopyFrom(opened.store.node("a"))
     node.status.state = api.NODE_STATE_DOWN
     opened.write(lambda draft: draft.replace(node))
-    assert len(opened.later()["assignments"].ingress[0].backends) == 0
+    assert opened.later()["assignments"].routes.removed_task_ids == ["t1"]
     node.CopyFrom(opened.store.node("a"))
     node.status.state = 2
     opened.write(lambda draft: draft.replace(node))
-    assert len(opened.later()["assignments"].ingress[0].backends) == 1
-
-
-def test_unpublished_service_is_announced_once(opened):
-    opened.write(lambda draft: draft.delete(api.TABLE_SERVICE, "web"))
-    (entry,) = opened.later()["assignments"].ingress
-    assert (entry.service_id, len(entry.ports)) == ("web", 0)
-    opened.open(session="s2")
-    assert list(opened.flush("s2")["assignments"].ingress) == []
+    assert len(opened.later()["assignments"].routes.backends) == 1
 
 
 def test_status_is_relayed_until_stored_then_acknowledged(opened):
@@ -325,13 +314,12 @@ def test_restored_store_resends_complete_assignments(opened):
     other = Manager()
     other.task("t9")
     opened.store = other.store
-    opened.sessions.store_restored(opened.store, opened.now)
     messages = opened.later()
     assignments = messages["assignments"]
     assert assignments.complete
     assert [task.id for task in assignments.tasks] == ["t9"]
     assert [row.id for row in assignments.revisions] == ["web.1"]
-    assert [entry.service_id for entry in assignments.ingress] == ["web"]
+    assert [row.service_id for row in assignments.routes.services] == ["web"]
     assert [u.task_id for u in messages["acknowledged"].updates] == ["t1"]
 
 
@@ -373,24 +361,6 @@ def test_removed_image_is_forgotten_immediately(opened):
     opened.later()
     opened.write(lambda draft: draft.delete(api.TABLE_IMAGE, "sha256:1"))
     assert opened.later()["image_duties"].forget == ["sha256:1"]
-
-
-def test_ingress_table_is_serialized_once_for_many_agents(manager):
-    """Serializing 100,000 tasks takes 0.1 s, which would add up to a minute for 500 agents."""
-    for number in range(50):
-        manager.task(f"t{number}", node="b")
-        manager.status(f"t{number}", api.TASK_STATE_RUNNING)
-    for number in range(3):
-        manager.create(api.Node(id=f"n{number}", status=api.NodeStatus(state=2)))
-        manager.open(node=f"n{number}", session=f"s{number}")
-    sent = [
-        one for one in manager.sessions.flush(manager.store, manager.now).messages if one.shared
-    ]
-    assert len(sent) == 3
-    assert all(one.shared is sent[0].shared for one in sent)
-    for one in sent:
-        assert one.full_message().assignments.complete
-        assert len(one.full_message().assignments.ingress[0].backends) == 50
 
 
 def test_flush_yields_when_many_agents_connect_together(manager, monkeypatch):

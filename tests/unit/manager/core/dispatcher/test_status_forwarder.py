@@ -13,9 +13,9 @@ def a_status(task: str, state: int) -> api.TaskStatusUpdate:
 
 def test_only_latest_status_and_heartbeat_are_forwarded() -> None:
     outgoing = StatusForwarder()
-    outgoing.add_heartbeat("n", 1.0)
+    outgoing.add_heartbeat("n", "s", api.AgentMessage(), 1.0)
     outgoing.add_description("n", api.NodeDescription(hostname="h"), "10.0.0.1", None)
-    outgoing.add_heartbeat("n", 3.0)
+    outgoing.add_heartbeat("n", "s", api.AgentMessage(), 3.0)
     outgoing.add_statuses(
         [a_status("t", api.TASK_STATE_READY), a_status("t", api.TASK_STATE_RUNNING)]
     )
@@ -61,7 +61,7 @@ def test_description_is_resent_until_stored() -> None:
     outgoing.add_description("n", described.description, "a", api.Node())
 
     def told(now: float) -> bool:
-        outgoing.add_heartbeat("n", now)
+        outgoing.add_heartbeat("n", "s", api.AgentMessage(), now)
         batch = outgoing.next_batch(now)
         assert batch is not None
         return batch.nodes[0].HasField("description")
@@ -83,7 +83,7 @@ def test_stored_description_is_not_sent() -> None:
         description=api.NodeDescription(hostname="h"), status=api.NodeStatus(address="a")
     )
     outgoing.add_description("n", row.description, "a", row)
-    outgoing.add_heartbeat("n", 0.0)
+    outgoing.add_heartbeat("n", "s", api.AgentMessage(), 0.0)
     batch = outgoing.next_batch(0.0)
     assert batch is not None
     assert not batch.nodes[0].HasField("description")
@@ -96,7 +96,7 @@ def test_old_snapshot_keeps_description_of_connected_node(
     outgoing = StatusForwarder()
     outgoing.add_description("n", api.NodeDescription(hostname="h"), "a", None)
     outgoing.store_replaced(Store(), connected)
-    outgoing.add_heartbeat("n", 0.0)
+    outgoing.add_heartbeat("n", "s", api.AgentMessage(), 0.0)
     batch = outgoing.next_batch(0.0)
     assert batch is not None
     assert batch.nodes[0].HasField("description") == is_kept
@@ -104,7 +104,7 @@ def test_old_snapshot_keeps_description_of_connected_node(
 
 def test_deregistration_is_forwarded() -> None:
     outgoing = StatusForwarder()
-    outgoing.add_heartbeat("n", 1.0, goodbye=True)
+    outgoing.add_heartbeat("n", "s", api.AgentMessage(goodbye={}), 1.0)
     batch = outgoing.next_batch(1.0)
     assert batch is not None
     assert batch.nodes[0].goodbye

@@ -6,7 +6,6 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.dispatcher.node_rows import NodeRows
-from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
