@@ -40,9 +40,9 @@ class ObservedCore(ManagerCore):
 
     observer: Callable[[AppliedEntry], None]
 
-    def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
+    def _on_applied(self, entry: AppliedEntry, out: list[fx.Effect]) -> None:
         self.observer(entry)
-        super()._on_applied(entry, now, out)
+        super()._on_applied(entry, out)
 
 
 class ManagerHost(Restartable):
@@ -224,7 +224,7 @@ class ManagerHost(Restartable):
             raise
         except Exception as error:
             raise Violation("core does not fail", f"{self.name}: {error!r}") from error
-        cluster.invariants.on_turn(self, len(events), effects)
+        cluster.invariants.on_turn(self, events, effects)
         for effect in effects:
             cluster.note(self.name, "  <", effect)
             self._perform_effect(effect)

@@ -196,6 +196,7 @@ def draw_scenario(
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
     snapshot_interval = rng.choice((15, 40, 40, 200))
+    scale = _draw_scale(streams.of("scale"), managers + workers)
     return Scenario(
         seed=seed,
         managers=managers,
@@ -217,7 +218,9 @@ def draw_scenario(
         turn_s=rng.choice((0.0, 0.0005, 0.003, 0.02)),
         snapshot_piece_s=rng.choice((0.002, 0.002, 0.1, 0.5)),
         budget=_draw_budget(streams.of("budget")),
-        scale=_draw_scale(streams.of("scale")),
+        scale=scale,
+        # If the nodes stretch the period to a second, the configured one must be much shorter.
+        heartbeat_period_ns=10**9 if scale == Scale() else 2 * 10**8,
     )
 
 
@@ -249,11 +252,12 @@ def _draw_budget(rng: random.Random) -> Budget:
     )
 
 
-def _draw_scale(rng: random.Random) -> Scale:
+def _draw_scale(rng: random.Random, nodes: int) -> Scale:
     """Choose the sizes at which the cluster saves work. Half of all simulations get tiny ones."""
     if rng.random() < 1 / 2:
         return Scale()
     return Scale(
+        nodes_per_heartbeat_s=max(2, nodes - 1),
         prompt_listeners_max=rng.randint(0, 3),
         deletions_kept_s=rng.choice((0.5, 3.0, 600.0)),
         balanced_tasks_max=rng.randint(1, 3),

@@ -2,7 +2,7 @@
 
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
@@ -11,7 +11,7 @@ from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Budget, Reconciler, ReconcilerOutput
-from swarm.manager.core.store import Draft, RandomIds, Store
+from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
 from swarm.manager.core.validate import service as validate
 from swarm.model.tasks import is_desired_running, is_terminal
 
@@ -38,6 +38,8 @@ class SmallCluster:
         self.notices: list[str] = []
         self.failures: list[Failure] = []
         self.largest_proposal = 0
+        # These are called with the changes of each log entry.
+        self.followers: list[Callable[[Sequence[StoreChange]], None]] = []
         # If True, proposals stay in flight until `deliver` or `drop` is called.
         self.slow = False
         self.in_flight: list[list[api.Transaction]] = []
@@ -69,7 +71,10 @@ class SmallCluster:
         payload = api.LogPayload(
             proposed_at_ns=self.now_ns, only_in_term=only_in_term, transactions=transactions
         )
-        return self.store.apply(self.index, self.term, payload)
+        applied = self.store.apply(self.index, self.term, payload)
+        for follow in self.followers:
+            follow(applied.changes)
+        return applied
 
     def propose(self, write: Callable[[Draft], None]) -> None:
         """Commit a change as if a user had requested it."""

@@ -558,7 +558,7 @@ class Assignments(_message.Message):
     def routes(self) -> Global___Routes: ...
     @_builtins.property
     def late_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Other nodes learn only at their next heartbeat that these tasks are stopping."""
+        """These tasks wait one heartbeat period before they start or stop, so that other nodes learn of it."""
 
     @_builtins.property
     def removed_secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

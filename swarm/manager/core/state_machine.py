@@ -147,7 +147,7 @@ class ManagerCore:
                 self._known_store = self.store
                 self._forwarder.store_replaced(self.store, set(self._node_id_by_session.values()))
             for entry in entries:
-                self._on_applied(entry, now, out)
+                self._on_applied(entry, out)
             self._forward_reports(now, out)
             self._update_leadership(now, now_ns, out, users_first)
             if not self._propose_pending(now_ns, out):
@@ -293,7 +293,7 @@ class ManagerCore:
                 if older is not None:
                     self._close_session(older, "the agent has connected again", out)
             case "heartbeat":
-                out.append(self.sessions.answer_heartbeat(session_id, self.store, now, now_ns))
+                out.append(self.sessions.answer_heartbeat(session_id, self.store, now_ns))
             case "description":
                 row = self.store.node(node_id)
                 self._forwarder.add_description(node_id, message.description, "", row)
@@ -364,7 +364,7 @@ class ManagerCore:
         self.sessions.close_session(session_id)
         out.append(fx.SessionClose(session_id, reason))
 
-    def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
+    def _on_applied(self, entry: AppliedEntry, out: list[fx.Effect]) -> None:
         """Pass an applied entry to waiting clients and the reconciler."""
         out.extend(self._proposer.on_applied(entry.index, entry.results))
         if entry.changes:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from swarm.api.v1.raft_pb2 import ConfState, Entry, HardState
 from swarm.manager.core import effects as fx
+from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
@@ -21,6 +22,7 @@ from swarm.simulation.invariants.files import FileInvariants
 from swarm.simulation.invariants.history import History
 from swarm.simulation.invariants.host_access import PortInvariants
 from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
+from swarm.simulation.invariants.liveness import LivenessInvariants
 from swarm.simulation.invariants.log import CommittedLog, TookEffect, check_entries
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.invariants.networks import NetworkInvariants
@@ -75,6 +77,7 @@ class Invariants:
         self.drains = DrainInvariants(mirror)
         self.moves = MoveInvariants(mirror, lambda: cluster.loop.now)
         self.outages = OutageInvariants(mirror, lambda: cluster.loop.now)
+        self.liveness = LivenessInvariants()
         self.expiry = ExpiryInvariants(mirror)
         self.overlap = OverlapInvariants(
             mirror,
@@ -158,12 +161,15 @@ class Invariants:
         self.statuses.check_entry(changes)
         self.refusals.on_applied(entry)
 
-    def on_turn(self, host: ManagerHost, events: int, effects: Sequence[fx.Effect]) -> None:
+    def on_turn(
+        self, host: ManagerHost, events: Sequence[ev.Event], effects: Sequence[fx.Effect]
+    ) -> None:
         """Check the invariants after a manager has handled a batch of events."""
-        self.checked += events
+        self.checked += len(events)
         core = host.live_core
         store = core.store
         self.raft.on_turn(host, core, effects)
+        self.liveness.on_turn(host, events, effects)
         self.roots.on_turn(host.name, store, effects)
         check_entries(host.name, effects)
         self.log.compare_state(host, core)

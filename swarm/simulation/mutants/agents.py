@@ -53,18 +53,18 @@ def ended_taken_for_created(
 
 @mutant(AgentCore._take_task)
 def assigned_anew(
-    real: Real, self: AgentCore, task: api.Task, now: float, now_ns: int, *, complete: bool
+    real: Real, self: AgentCore, task: api.Task, now: float, now_ns: int, **how: bool
 ) -> None:
     """Plant a bug that runs a finished task again when a manager resends it."""
     life = self._tasks.get(task.id)
     if (
         life is not None
-        and complete
+        and how["complete"]
         and life.phase is Phase.ENDED
         and api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
     ):
         del self._tasks[task.id]
-    real(self, task, now, now_ns, complete=complete)
+    real(self, task, now, now_ns, **how)
 
 
 @mutant(Reports.ingest_statuses)

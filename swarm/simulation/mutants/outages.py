@@ -18,6 +18,16 @@ def grace_ends_with_leader(real: Real, self: Liveness, node: api.Node, now: floa
         watched.observed = api.NODE_STATE_UNKNOWN
 
 
+@mutant(Liveness.record_session_end)
+def old_session_marks_down(
+    real: Real, self: Liveness, node_id: str, at: float, _session_id: str
+) -> None:
+    """Plant a bug in which the end of any session counts as the end of the node's current one."""
+    node = self._nodes.get(node_id)
+    for session_id in list(node.seen_by_session) if node is not None else ():
+        real(self, node_id, at, session_id)
+
+
 # This planted bug stops a task as soon as its node is down, even if no other node can replace it.
 stub("stranded-task-stopped", slots.stranded_task, returns=None)
 

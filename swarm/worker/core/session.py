@@ -15,6 +15,9 @@ from swarm import api
 from swarm.worker.core import effects, events
 from swarm.worker.core.outbox import Outbox
 
+# Each interval between heartbeats differs from the period by up to this fraction.
+_JITTER = 0.1
+
 
 class Rng(Protocol):
     """The subset of random.Random that a session needs."""
@@ -140,6 +143,11 @@ class Session:
     @property
     def is_up(self) -> bool:
         return self._session is not None and self._answered
+
+    @property
+    def heartbeat_gap_max_s(self) -> float:
+        """The longest time between two heartbeats of any node."""
+        return self._heartbeat_s * (1 + _JITTER)
 
     def begin(self, loaded: events.Loaded, known: Iterable[str], now: float) -> None:
         """Schedule the first connection. `known` lists the stored manager addresses."""
@@ -390,7 +398,8 @@ class Session:
             self._give_up(f"manager {self._manager} has stopped answering", now)
             return
         if now >= self._heartbeat_at:
-            self._heartbeat_at = now + self._heartbeat_s * (0.9 + 0.2 * self._rng.random())
+            jitter = _JITTER * (2 * self._rng.random() - 1)
+            self._heartbeat_at = now + self._heartbeat_s * (1 + jitter)
             self._out += self._send_message(api.AgentMessage(heartbeat=api.SessionHeartbeat()))
             if now >= self._role_again_at:
                 self._report_role(now)

@@ -387,8 +387,10 @@ class AgentCore:
             incarnation=assignments.incarnation, store_version=assignments.store_version
         )
         self._journal.put(POSITION, "", position.SerializeToString())
+        late_ids = set(assignments.late_task_ids)
         for task in assignments.tasks:
-            self._take_task(task, now, now_ns, complete=assignments.complete)
+            is_late = task.id in late_ids
+            self._take_task(task, now, now_ns, complete=assignments.complete, is_late=is_late)
         removed: Iterable[str] = assignments.removed_task_ids
         if assignments.complete:
             wanted = {task.id for task in assignments.tasks}
@@ -403,11 +405,14 @@ class AgentCore:
             self._remove_orphans(now, now_ns)
             self._drop_revisions(assignments)
 
-    def _take_task(self, task: api.Task, now: float, now_ns: int, *, complete: bool) -> None:
+    def _take_task(
+        self, task: api.Task, now: float, now_ns: int, *, complete: bool, is_late: bool
+    ) -> None:
         self._assigned[task.id] = None
-        machine = self._tasks.get(task.id)
-        if machine is None:
-            machine = self._new_machine(task, self._spec_of(task))
+        machine = self._tasks.get(task.id) or self._new_machine(task, self._spec_of(task))
+        if is_late:
+            machine.routed_at = now + self._session.heartbeat_gap_max_s
+        if task.id not in self._tasks:
             machine.served = True
             self._tasks[task.id] = machine
             self._journal.put(TASK, task.id, machine.row())

@@ -12,6 +12,7 @@ step as an effect or as a request to the agent (`AgentRequest`). It guarantees f
 A task is drained before it is stopped (rotation.py). Requests in flight get up to half of the grace
 period, and the container gets the rest after the stop signal. A stop therefore takes at most the
 grace period plus `announce_s`. A user's `docker stop` or `kill` is obeyed without a drain.
+In a large cluster, a start or stop first waits until the other nodes have learnt of it.
 
 Source of the states and messages: swarmkit agent/exec/controller.go (Do).
 """
@@ -125,6 +126,8 @@ class TaskStateMachine:
         self.is_discarded = False
         # True once a manager has sent the task's secrets, which don't survive an agent restart.
         self.served = False
+        # The task neither starts nor drains before this time, when its route has reached all nodes.
+        self.routed_at: float | None = None
         self._dependencies = dependencies or Dependencies()
         self.node = node
         self._times = times
@@ -207,7 +210,7 @@ class TaskStateMachine:
         return self.task.SerializeToString()
 
     def next_wakeup(self) -> float | None:
-        times = (self._retries.next_wakeup(), self._rotation.next_wakeup())
+        times = (self._retries.next_wakeup(), self._rotation.next_wakeup(), self.routed_at)
         return min((at for at in times if at is not None), default=None)
 
     def handle(
@@ -512,6 +515,8 @@ class TaskStateMachine:
         return self.served or self.spec is None or not needs_files(self.spec.task.container)
 
     def _advance(self, now: float, now_ns: int) -> None:
+        if self.routed_at is not None and now >= self.routed_at:
+            self.routed_at = None
         if self.phase is Phase.UNKNOWN:
             return
         if self._is_ending:
@@ -532,7 +537,7 @@ class TaskStateMachine:
         if self.phase is Phase.NEW and self._has_files and self._networks is not None:
             self.phase = Phase.PREPARE_QUEUED
             self._out.append(task_messages.AcquireLimit("prepare"))
-        elif self.phase is Phase.CREATED and self._wants_start:
+        elif self.phase is Phase.CREATED and self._wants_start and self.routed_at is None:
             self.phase = Phase.START_QUEUED
             self._out.append(task_messages.AcquireLimit("start"))
 
@@ -603,6 +608,8 @@ class TaskStateMachine:
         if self.task.stop.HasField("grace_ns") and not is_removed and self._stop_began is None:
             return
         if self._stop_began is None:
+            if self.routed_at is not None:
+                return
             self._stop_began = now
         if self._has_routed_clients:
             self._rotation.enter_router()

@@ -76,9 +76,18 @@ class RouteTable:
         """Return the ids of the networks to which a node listens."""
         return self._tasks_by_node_and_network.get(node_id, ())
 
-    def is_announced_late(self, task: api.Task) -> bool:
-        """Return True if other nodes learn of the task's changes only at their next heartbeat."""
-        return not all(map(self._is_prompt, self._find_topics(task)))
+    def must_wait_for_peers(self, task: api.Task) -> bool:
+        """Return True if the task must not start or stop before every node has sent a heartbeat.
+
+        Until then, some nodes can't answer a new task, and still send clients to a stopping one.
+        """
+        topics: Collection[str] = ()
+        if task.status.state == api.TASK_STATE_ASSIGNED:
+            ingress = self._view.ingress_network() or api.Network()
+            topics = [link.network_id for link in task.addresses if link.network_id != ingress.id]
+        elif task.status.state == api.TASK_STATE_RUNNING < task.desired_state:
+            topics = self._find_topics(task)
+        return not all(map(self._is_prompt, topics))
 
     def _is_prompt(self, topic: str) -> bool:
         listeners = self._tasks_by_network_and_node.get(topic, ())
@@ -114,6 +123,9 @@ class RouteTable:
             self._count_listener(new, +1)
             self._count_listener(old, -1)
             self._update_task(row.id)
+            if not addresses_held_by(old):
+                # The task's peers need the route to it now, even if its row is for everyone.
+                self._changed_topics |= {link.network_id: None for link in addresses_held_by(new)}
         elif isinstance(row, api.Service):
             self._update_service(row.id)
             if old is not None and self._task_inputs_of(old) != self._task_inputs_of(new):
@@ -197,7 +209,7 @@ class RouteTable:
         if service := self._view.service(task.service_id):
             ports = service.ports
         else:
-            # All nodes keep their routes to a removed service's task, since connections may be open.
+            # Connections to a removed service may still be open, so all nodes keep their routes.
             spec = self._view.spec(task.service_id, task.revision) or api.ServiceSpec()
             ports = spec.endpoint.ports
         if ingress_ports(ports):

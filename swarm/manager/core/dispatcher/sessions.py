@@ -29,7 +29,7 @@ from swarm.manager.core.volumes.records import active_on_node
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.roots import trusted_root_ids, trusted_roots
 from swarm.model.scale import Scale
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.tasks import is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1
@@ -38,8 +38,9 @@ BATCH_S = 0.1
 UNKNOWN_IMAGE_GRACE_S = 60.0
 # If building an agent's messages raises an exception, retry after this many seconds.
 FLUSH_RETRY_S = 30.0
-# Yield to the event loop after sending this many bytes of routes. A new node of a large cluster gets
-# several megabytes.
+# Yield to the event loop after sending this many messages, or this many bytes of routes. A new node
+# of a large cluster gets several megabytes.
+_MESSAGES_PER_TURN = 200
 _SHARED_PER_TURN = 16 << 20
 _NO_STATUSES = api.StatusAck()
 
@@ -78,7 +79,6 @@ class _Session:
     removed_services: dict[str, None] = field(default_factory=dict[str, None])
     sent_revisions: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     dependencies: SentDependencies = field(default_factory=SentDependencies)
-    heartbeat_period_ns: int = 0
     flushed_at: float = float("-inf")
     # When to send the next message to the agent, or None if there is nothing to send.
     due_at: float | None = None
@@ -98,6 +98,7 @@ class Sessions:
     def __init__(self, scale: Scale | None = None) -> None:
         self._scale = scale or Scale()
         self._view: View | None = None
+        self._period_ns = 0
         self._sessions: dict[str, _Session] = {}
         self._session_by_node: dict[str, _Session] = {}
         self._due: list[tuple[float, str]] = []
@@ -145,6 +146,9 @@ class Sessions:
             self.quarantine.lift_if_changed(change)
             with self.quarantine.guard(*subject_of(change.row)):
                 self._apply_change(change, view, now)
+        if self._period_ns != (period_ns := heartbeat_period_ns(view, self._scale)):
+            self._period_ns = period_ns
+            self._resend_info(now)
         node_ids = self._feeds.table.apply_changes(changes, now)
         for session in filter(None, map(self._session_by_node.get, node_ids)):
             self._schedule_flush(session, now)
@@ -168,12 +172,13 @@ class Sessions:
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
-        elif isinstance(row, api.Cluster) and _affects_session_info(change.old, change.new):
+        elif isinstance(row, api.Cluster) and _roots_of(change.old) != _roots_of(change.new):
             self._resend_info(now)
 
     def _adopt_store(self, view: View, now: float) -> None:
         """Begin to follow a store. If a snapshot has replaced the old one, agents start over."""
         self._view, self._managers = view, None
+        self._period_ns = heartbeat_period_ns(view, self._scale)
         self._feeds.adopt_store(view, now)
         for session in self._sessions.values():
             session.start_over()
@@ -196,17 +201,13 @@ class Sessions:
             self._schedule_flush(session, now)
         return reported
 
-    def answer_heartbeat(self, session_id: str, view: View, now: float, now_ns: int) -> SessionSend:
+    def answer_heartbeat(self, session_id: str, view: View, now_ns: int) -> SessionSend:
         """Return the answer to a heartbeat, which carries the routes that the agent lacks."""
         answer = api.ManagerMessage(acknowledged=_NO_STATUSES, sent_at_ns=now_ns)
         session = self._sessions.get(session_id)
         # An agent's own tasks must not arrive later than their routes. They are due soon anyway.
         if session is None or session.owes_complete or session.tasks:
             return SessionSend(session_id, answer)
-        # Agents learn one by one that the period has grown with the cluster.
-        if session.heartbeat_period_ns != heartbeat_period_ns(view, self._scale):
-            session.owes_info = True
-            self._schedule_flush(session, now)
         routes = self._feeds.take_update(session_id)
         if routes is None:
             return SessionSend(session_id, answer)
@@ -237,7 +238,7 @@ class Sessions:
             flush.more = True
         shared = 0
         while (at := self._next_session()) is not None and at <= now:
-            if shared > _SHARED_PER_TURN:
+            if shared > _SHARED_PER_TURN or len(flush.messages) >= _MESSAGES_PER_TURN:
                 flush.more = True
                 break
             session = self._sessions[heapq.heappop(self._due)[1]]
@@ -400,10 +401,9 @@ class Sessions:
         cluster = view.cluster() or api.Cluster()
         if self._managers is None:
             self._managers = manager_addresses(view)
-        session.heartbeat_period_ns = heartbeat_period_ns(view, self._scale)
         return api.SessionInfo(
             session_id=session.id,
-            heartbeat_period_ns=session.heartbeat_period_ns,
+            heartbeat_period_ns=self._period_ns,
             managers=self._managers,
             node=node,
             root_ids=trusted_root_ids(cluster),
@@ -471,7 +471,6 @@ class Sessions:
         session.owes_steps = False
         if not complete and not any(news):
             return None
-        stopping = (task for task in tasks if not (is_desired_running(task) or is_terminal(task)))
         return api.Assignments(
             incarnation=incarnation_of(view),
             store_version=view.store_version,
@@ -485,7 +484,7 @@ class Sessions:
             removed_service_ids=services,
             data_path_port=data_path_port(view) if complete else 0,
             volume_steps=steps,
-            late_task_ids=[t.id for t in stopping if self._feeds.table.is_announced_late(t)],
+            late_task_ids=[t.id for t in tasks if self._feeds.table.must_wait_for_peers(t)],
         )
 
 
@@ -523,14 +522,8 @@ def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
     return not _is_assigned(old) or (old.desired_state, old.stop) != (new.desired_state, new.stop)
 
 
-def _affects_session_info(old: object, new: object) -> bool:
-    """Return True if the cluster's trusted roots or its heartbeat period have changed."""
-    if not isinstance(old, api.Cluster) or not isinstance(new, api.Cluster):
-        return True
-    return (
-        trusted_roots(old) != trusted_roots(new)
-        or old.spec.heartbeat_period_ns != new.spec.heartbeat_period_ns
-    )
+def _roots_of(cluster: object) -> object:
+    return trusted_roots(cluster) if isinstance(cluster, api.Cluster) else None
 
 
 def manager_addresses(view: View) -> list[api.ManagerAddress]:

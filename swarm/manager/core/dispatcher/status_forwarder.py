@@ -1,7 +1,7 @@
 """Buffer agents' heartbeats and task statuses, and forward them to the leader.
 
-Heartbeats and the ends of sessions are sent once. Task statuses and node descriptions are resent until they appear in the
-store. Only the latest status of each task is kept.
+Heartbeats and the ends of sessions are sent once. Task statuses and node descriptions are resent
+until they appear in the store. Only the latest status of each task is kept.
 """
 
 from collections.abc import Container, Iterable

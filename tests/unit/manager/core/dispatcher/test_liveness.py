@@ -3,9 +3,16 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.dispatcher.liveness import DEREGISTERED, NOT_RESTARTED, SILENT, Liveness
+from swarm.manager.core.dispatcher.liveness import (
+    DEREGISTERED,
+    NOT_RESTARTED,
+    RESTARTING,
+    SILENT,
+    Liveness,
+)
 from swarm.manager.core.store import Draft, Store
 from swarm.model.limits import RESTARTS_PER_NODE
+from swarm.model.scale import Scale
 
 NAMES = "abcde"
 
@@ -13,9 +20,9 @@ NAMES = "abcde"
 class Leader:
     """A store with nodes and a failure detector that monitors them."""
 
-    def __init__(self, state=api.NODE_STATE_READY, names=NAMES):
+    def __init__(self, state=api.NODE_STATE_READY, names=NAMES, **scale):
         self.store = Store(check_mutation=True)
-        self.liveness = Liveness()
+        self.liveness = Liveness(scale=Scale(**scale))
         self.index = 0
         self.write(lambda d: d.create(api.Cluster(id="c", spec=api.ClusterSpec())), 0.0)
         for name in names:
@@ -246,3 +253,39 @@ def test_node_that_restarts_too_often_gets_no_grace():
         leader.hear("e", second + 0.5)
     assert restart_e(leader, 108.0) == api.NODE_STATE_READY
     assert leader.due(112.5) == {"e": (api.NODE_STATE_DOWN, SILENT)}
+
+
+@pytest.fixture
+def large():
+    """Return a leader whose five nodes have stretched the heartbeat period to five seconds."""
+    leader = Leader(nodes_per_heartbeat_s=1)
+    leader.liveness.record_heartbeat("e", 101.0, "old")
+    leader.hear("abcd", 120.0)
+    return leader
+
+
+def test_hanging_agent_of_large_cluster_gets_longer_timeout(large):
+    assert large.due(123.4) == {}
+    assert list(large.due(123.5)) == ["e"]
+
+
+def test_node_is_down_soon_after_its_last_session_ends(large):
+    large.liveness.record_session_end("e", 110.0, "old")
+    large.liveness.extend_deadlines(2.0)
+    assert large.due(116.4) == {}
+    assert list(large.due(116.5)) == ["e"]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_end_of_an_old_session_leaves_the_node_ready(large, order):
+    reports = [(large.liveness.record_heartbeat, "new"), (large.liveness.record_session_end, "old")]
+    for record, session_id in reports[::order]:
+        record("e", 110.0, session_id)
+    large.liveness.record_session_end("e", 112.0, "unknown to this leader")
+    assert large.due(130.0) == {}
+
+
+def test_restarting_node_keeps_its_grace_without_a_session(large):
+    large.liveness.record_restart("e", 102.0, "old")
+    large.liveness.record_session_end("e", 103.0, "old")
+    assert large.due(131.0) == {"e": (api.NODE_STATE_RESTARTING, RESTARTING)}

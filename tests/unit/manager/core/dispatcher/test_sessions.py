@@ -313,6 +313,7 @@ def test_restored_store_resends_complete_assignments(opened):
     )
     other = Manager()
     other.task("t9")
+    other.status("t9", api.TASK_STATE_ACCEPTED)
     opened.store = other.store
     messages = opened.later()
     assignments = messages["assignments"]

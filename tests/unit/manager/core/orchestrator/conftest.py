@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.routed_cluster import create_network, report_path
 from tests.support.small_cluster import SmallCluster
 
 
@@ -17,3 +18,14 @@ def cluster() -> SmallCluster:
     for name in "abc":
         small.add_node(name)
     return small
+
+
+@pytest.fixture
+def routed(cluster):
+    """Return a cluster whose three nodes can have networks."""
+    for name in "abc":
+        report_path(cluster, name)
+    create_network(cluster, "ingress", ingress=True)
+    yield cluster
+    cluster.store.check()
+    assert not cluster.failures

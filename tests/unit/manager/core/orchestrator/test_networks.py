@@ -1,7 +1,5 @@
 """Networks from the request to the agent: addresses, placement and removal."""
 
-import random
-
 import pytest
 
 from swarm import api
@@ -13,101 +11,25 @@ from swarm.manager.core.validate import InvalidRequest, networks, service, stack
 from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_services
 from swarm.model.networks import ip_of
 from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
+from tests.support.routed_cluster import (
+    DNSRR,
+    PUBLISHED,
+    Agent,
+    commit,
+    create_network,
+    create_service,
+    deploy_shop,
+    network_spec,
+    report_path,
+    service_spec,
+    update_service,
+)
 
 FULL = "network back has no free address: 5 of 5 in use"
-DNSRR = api.EndpointSpec(mode=api.ENDPOINT_MODE_DNSRR)
-PUBLISHED = api.EndpointSpec(ports=[api.PortConfig(target_port=80)])
-
-
-@pytest.fixture
-def routed(cluster):
-    """Return a cluster whose three nodes can have networks."""
-    for name in "abc":
-        report_path(cluster, name)
-    create_network(cluster, "ingress", ingress=True)
-    yield cluster
-    cluster.store.check()
-    assert not cluster.failures
-
-
-def report_path(cluster, name, **fields):
-    path = api.DataPath(**{"address": f"192.0.2.{ord(name)}", "port": 2378, "mtu": 1500} | fields)
-    cluster.change_node(name, lambda node: node.description.data_path.CopyFrom(path))
-
-
-def commit(cluster, transaction):
-    applied = cluster.apply([transaction])
-    assert applied.results[0].code == api.RESULT_OK, applied.results[0].message
-    cluster.commit(cluster.handle(applied.changes))
-
-
-def network_spec(name, **fields):
-    return api.NetworkSpec(annotations=api.Annotations(name=name), **fields)
-
-
-def create_network(cluster, name, **fields):
-    commit(cluster, networks.create(cluster.store, network_spec(name, **fields), cluster.ids, ""))
-    return cluster.store.get_by_name(api.Network, name)
-
-
-def service_spec(cluster, name, on, replicas=1, endpoint=None, **reference):
-    references = [api.NetworkReference(network_id=network, **reference) for network in on.split()]
-    spec = cluster.spec(replicas, networks=references)
-    spec.MergeFrom(api.ServiceSpec(annotations=api.Annotations(name=name), endpoint=endpoint))
-    return spec
-
-
-def create_service(cluster, name, *args, **reference):
-    spec = service_spec(cluster, name, *args, **reference)
-    commit(cluster, service.create(cluster.store, spec, cluster.ids, ""))
-    return cluster.store.service_by_name(name).id
-
-
-def update_service(cluster, key, *args):
-    spec = service_spec(cluster, cluster.store.service(key).name, *args)
-    commit(cluster, service.update(cluster.store, key, 0, spec, ""))
-
-
-def deploy_shop(cluster, replicas=3, implicit=False, **network):
-    request = api.DeployStackRequest(
-        name="shop",
-        networks=[network_spec("shop_back", **network)],
-        services=[service_spec(cluster, "shop_web", "shop_back", replicas, implicit=implicit)],
-    )
-    commit(cluster, stack.deploy(cluster.store, request, cluster.ids, "")[0])
-    return cluster.store.service_by_name("shop_web").id
 
 
 def addresses_of(tasks):
     return sorted(address.address for task in tasks for address in task.addresses)
-
-
-class Agent:
-    """Collects the nodes, networks and services that a manager sends to one node."""
-
-    def __init__(self, cluster, node_id):
-        self.nodes, self.networks, self.services = {}, {}, {}
-        self._store, self._sessions, self._now = cluster.store, Sessions(), 0.0
-        self._version = cluster.store.store_version
-        self._sessions.open_session("s", node_id, api.SessionHello(), self._now)
-        self.receive()
-
-    def receive(self):
-        """Catch up with the store, and return the number of messages that this took."""
-        self._now += 1
-        changes, self._version = self._store.changes_since(self._version), self._store.store_version
-        self._sessions.apply_changes(changes, self._store, self._now)
-        messages = self._sessions.flush(self._store, self._now).messages
-        assert not self._sessions.quarantine.pop_failures()
-        for sent in (message.full_message().assignments for message in messages):
-            self.nodes |= {node.node_id: node for node in sent.nodes}
-            self.networks |= {n.id: n.subnet for n in sent.networks if not n.spec.ingress}
-            self.services |= {entry.service_id: entry for entry in sent.ingress}
-            for key in (*sent.removed_node_ids, *sent.removed_network_ids):
-                self.nodes.pop(key, None)
-                self.networks.pop(key, None)
-        self.services = {k: s for k, s in self.services.items() if s.service_name or s.backends}
-        return len(messages)
 
 
 def test_sixth_task_on_a_29_waits_with_the_reason(routed):
@@ -466,22 +388,8 @@ def test_rollback_to_a_removed_network_is_refused(routed):
         routed.roll_back(web)
 
 
-def test_removed_stack_stays_routed_while_its_tasks_stop(routed):
-    old = deploy_shop(routed)
-    routed.obey()
-    agent = Agent(routed, "a")
-    commit(routed, stack.remove(routed.store, "shop", "")[0])
-    new = deploy_shop(routed)
-    agent.receive()
-    assert sorted(agent.networks.values()) == ["10.0.0.0/24", "10.0.1.0/24"]
-    assert [backend.ready for backend in agent.services[old].backends] == [False] * 3
-    routed.obey()
-    agent.receive()
-    assert (list(agent.networks.values()), list(agent.services)) == (["10.0.1.0/24"], [new])
-
-
 def test_redeployed_subnet_skips_addresses_of_old_tasks(routed):
-    old = deploy_shop(routed, subnet="10.9.0.0/29")
+    deploy_shop(routed, subnet="10.9.0.0/29")
     agent = Agent(routed, "a")
     commit(routed, stack.remove(routed.store, "shop", "")[0])
     new = deploy_shop(routed, subnet="10.9.0.0/29")
@@ -489,7 +397,6 @@ def test_redeployed_subnet_skips_addresses_of_old_tasks(routed):
     assert held == [f"10.9.0.{n}/29" for n in range(2, 7)]
     agent.receive()
     assert len(agent.networks) == 1
-    assert old not in agent.services
     routed.obey()
     assert len(routed.running(new)) == 3
 
@@ -507,18 +414,6 @@ def test_redeploy_may_change_attachable_but_not_encryption(routed):
         deploy_shop(routed, encrypted=True)
 
 
-def test_service_is_sent_only_to_nodes_on_its_network(routed):
-    create_network(routed, "back")
-    routed.set_availability("c", api.NODE_AVAILABILITY_PAUSE)
-    member, stranger = Agent(routed, "a"), Agent(routed, "c")
-    web = create_service(routed, "web", "back", 2)
-    for ready in (False, True):
-        member.receive()
-        assert [backend.ready for backend in member.services[web].backends] == [ready] * 2
-        assert stranger.receive() == 0
-        routed.obey()
-
-
 @pytest.mark.parametrize(
     ("replicas", "of_service", "of_tasks"),
     [(1, ["shop-web-1"], ["shop-web-1"]), (2, [], ["shop-web-1", "shop-web-2"])],
@@ -529,9 +424,9 @@ def test_agents_get_docker_composes_container_names(routed, replicas, of_service
     spec.annotations.labels.update({COMPOSE_LABEL: "true", STACK_LABEL: "shop"})
     commit(routed, service.create(routed.store, spec, routed.ids, ""))
     web = routed.store.service_by_name("shop_web").id
-    entry = Agent(routed, routed.tasks(web)[0].node_id).services[web]
-    assert entry.networks[0].aliases == of_service
-    assert sorted(backend.alias for backend in entry.backends) == of_tasks
+    agent = Agent(routed, routed.tasks(web)[0].node_id)
+    assert agent.services[web].networks[0].aliases == of_service
+    assert sorted(backend.alias for backend in agent.backends.values()) == of_tasks
 
 
 @pytest.mark.parametrize(
@@ -548,9 +443,9 @@ def test_agents_get_hostnames_before_tasks_are_ready(routed, template, hostnames
     spec.task.container.hostname = template
     commit(routed, service.create(routed.store, spec, routed.ids, ""))
     web = routed.store.service_by_name("web").id
-    entry = Agent(routed, routed.tasks(web)[0].node_id).services[web]
-    assert sorted(each.hostname for each in entry.backends if not each.ready) == hostnames
-    assert entry.first_hostname == first
+    agent = Agent(routed, routed.tasks(web)[0].node_id)
+    assert sorted(row.hostname for row in agent.backends.values() if not row.ready) == hostnames
+    assert agent.services[web].first_hostname == first
 
 
 @pytest.mark.parametrize(
@@ -582,22 +477,6 @@ def test_name_of_another_stack_causes_a_warning(routed, db_networks, app_network
     assert "its name leads to service shop_db on network proxy" in next(found)
     (text,) = service.find_warnings_of_all(routed.store, [create("db", "proxy")])
     assert "stacks without their own reach yours" in text
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_incremental_changes_match_a_new_session(routed, seed):
-    rng = random.Random(seed)
-    for name in "xy":
-        create_network(routed, name)
-    keys = [create_service(routed, name, "") for name in ("web", "db", "api")]
-    agent = Agent(routed, "a")
-    for _ in range(60):
-        on, endpoint = rng.choice(["", "x", "y", "x y"]), rng.choice([None, DNSRR, PUBLISHED])
-        update_service(routed, rng.choice(keys), on, rng.randrange(3), endpoint)
-        routed.obey(rng.randrange(6))
-        if rng.random() < 0.6:
-            agent.receive()
-            assert agent.services == Agent(routed, "a").services
 
 
 def test_restarted_agent_keeps_its_port_for_other_nodes(routed):

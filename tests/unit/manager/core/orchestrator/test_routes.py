@@ -1,0 +1,159 @@
+"""Which routes reach which agent and when, also after it has reconnected."""
+
+import random
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.validate import stack
+from swarm.model.messages import copy_with
+from tests.support.routed_cluster import (
+    DNSRR,
+    PUBLISHED,
+    Agent,
+    Manager,
+    commit,
+    create_network,
+    create_service,
+    deploy_shop,
+    update_service,
+)
+
+
+@pytest.fixture
+def web(routed):
+    """Return the id of a service that runs on a and b, on a network that c has no task on."""
+    create_network(routed, "back")
+    routed.set_availability("c", api.NODE_AVAILABILITY_PAUSE)
+    service_id = create_service(routed, "web", "back", 2)
+    routed.obey()
+    return service_id
+
+
+def fail_task(cluster, service_id, node_id="a"):
+    (task,) = (task for task in cluster.running(service_id) if task.node_id == node_id)
+    cluster.report(task, api.TASK_STATE_FAILED)
+    return task.id
+
+
+def late_task_ids(agent):
+    return [key for send in agent.sends for key in send.message.assignments.late_task_ids]
+
+
+def test_only_the_changed_rows_reach_only_their_network(routed, web):
+    member, stranger = Agent(routed, "b"), Agent(routed, "c")
+    assert (len(member.backends), stranger.backends, stranger.services) == (2, {}, {})
+    failed_id = fail_task(routed, web)
+    routes = member.receive()
+    assert (routes.removed_task_ids, len(routes.backends), routes.services) == ([failed_id], 1, [])
+    assert not stranger.manager.flush()
+
+
+def test_node_stays_on_the_network_while_its_task_is_replaced(routed, web):
+    agent = Agent(routed, "a")
+    routed.slow = True
+    failed_id = fail_task(routed, web)
+    assert agent.receive() == api.Routes(removed_task_ids=[failed_id])
+
+
+def test_large_topic_travels_in_the_answer_to_a_heartbeat(routed, web):
+    agent = Agent(routed, "b", Manager(routed, prompt_listeners_max=1))
+    failed_id = fail_task(routed, web)
+    assert not agent.manager.flush()
+    assert agent.send_heartbeat().removed_task_ids == [failed_id]
+    assert agent.send_heartbeat() == api.Routes()
+    assert agent.hello.routes_version == routed.store.store_version
+
+
+def test_new_published_task_is_told_to_its_small_network_now(routed, web):
+    manager = Manager(routed, prompt_listeners_max=2)
+    agents = [Agent(routed, node_id, manager) for node_id in "abc"]
+    create_service(routed, "front", "back", 1, PUBLISHED)
+    assert manager.flush() == {"a", "b"}
+    assert not any(map(late_task_ids, agents))
+
+
+@pytest.mark.parametrize(("listeners_max", "waits"), [(1, True), (2, False)])
+def test_task_waits_for_heartbeats_only_on_a_large_network(routed, web, listeners_max, waits):
+    agent = Agent(routed, "a", Manager(routed, prompt_listeners_max=listeners_max))
+    for replicas, count in ((4, 1), (0, 2)):
+        routed.scale(web, replicas)
+        agent.receive()
+        assert len(late_task_ids(agent)) == (count if waits else 0)
+        routed.obey()
+
+
+def test_agent_resumes_with_another_manager(routed, web):
+    agent, other = Agent(routed, "b"), Manager(routed)
+    agent.disconnect()
+    failed_id = fail_task(routed, web)
+    routes = agent.connect(other)
+    assert (routes.complete, routes.removed_task_ids, routes.nodes) == (False, [failed_id], [])
+
+
+@pytest.mark.parametrize("cause", ["restart", "pause", "new cluster", "foreign network"])
+def test_agent_that_cannot_resume_gets_everything(routed, web, cause):
+    agent = Agent(routed, "b")
+    agent.disconnect()
+    fail_task(routed, web)
+    manager = Manager(routed) if cause == "restart" else agent.manager
+    if cause == "pause":
+        manager.now += 11 * 60
+        create_network(routed, "other")
+    elif cause == "new cluster":
+        routed.propose(lambda draft: draft.replace(copy_with(draft.cluster(), incarnation=1)))
+    elif cause == "foreign network":
+        agent.hello.routed_networks.ids.append(create_network(routed, "other").id)
+    assert agent.connect(manager).complete
+    assert agent.rows == Agent(routed, "b").rows
+
+
+@pytest.mark.parametrize("changes_manager", [False, True])
+def test_removed_stack_stays_routed_while_its_tasks_stop(routed, changes_manager):
+    old = deploy_shop(routed)
+    routed.obey()
+    agent = Agent(routed, "a")
+    commit(routed, stack.remove(routed.store, "shop", "")[0])
+    new = deploy_shop(routed)
+    agent.receive()
+    if changes_manager:
+        assert not agent.connect(Manager(routed)).complete
+    assert sorted(agent.networks.values()) == ["10.0.0.0/24", "10.0.1.0/24"]
+    assert [row.ready for row in agent.backends.values() if row.service_id == old] == [False] * 3
+    routed.obey()
+    agent.receive()
+    assert (list(agent.networks.values()), list(agent.services)) == (["10.0.1.0/24"], [new])
+
+
+def test_large_messages_wait_for_room_in_the_queues(routed):
+    manager = Manager(routed, large_message_rows=2, queued_bytes_max=1)
+    a, b, c = (Agent(routed, node_id, manager) for node_id in "abc")
+    assert [bool(agent.nodes) for agent in (a, b, c)] == [True, False, False]
+    assert c.sends[0].message.HasField("info")
+    assert c.send_heartbeat() == api.Routes()
+    manager.sessions.large_message_sent("a")
+    assert manager.flush() == {"b"}
+    b.disconnect()
+    assert c.receive().complete
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_changes_from_any_manager_match_a_new_session(routed, seed):
+    rng = random.Random(seed)
+    for name in "xy":
+        create_network(routed, name)
+    keys = [create_service(routed, name, "") for name in ("web", "db", "api")]
+    managers = [Manager(routed), Manager(routed, prompt_listeners_max=1, deletions_kept_s=3)]
+    agent = Agent(routed, "a", managers[0])
+    for _ in range(60):
+        on, endpoint = rng.choice(["", "x", "y", "x y"]), rng.choice([None, DNSRR, PUBLISHED])
+        update_service(routed, rng.choice(keys), on, rng.randrange(3), endpoint)
+        routed.obey(rng.randrange(6))
+        if rng.random() < 0.3:
+            agent.disconnect()
+            agent.connect(rng.choice(managers))
+        if rng.random() < 0.6:
+            agent.receive()
+            agent.send_heartbeat()
+            assert agent.rows == Agent(routed, "a").rows
+            routed.followers.pop()
