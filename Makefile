@@ -122,6 +122,7 @@ bench:  ## compare our speed with Docker Swarm and etcd, as root: ROUNDS=N [OUT=
 	$(BIN)/python -m benchmarks.failover --silent --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/silent.json)
 	$(BIN)/python -m benchmarks.restart $(if $(OUT),--json $(OUT)/restart.json)
 	$(BIN)/python -m benchmarks.snapshot --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/snapshot.json)
+	$(BIN)/python -m benchmarks.sessions $(if $(OUT),--json $(OUT)/sessions.json)
 	$(BIN)/python -m benchmarks.metrics $(if $(OUT),--json $(OUT)/metrics.json)
 	$(BIN)/python -m benchmarks.dashboard $(if $(OUT),--json $(OUT)/dashboard.json)
 	$(BIN)/python -m benchmarks.drill $(if $(OUT),--json $(OUT)/drill.json)

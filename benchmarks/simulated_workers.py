@@ -1,10 +1,15 @@
-"""Fake workers that hold real sessions and report tasks as running without starting them."""
+"""Fake workers that hold real sessions and report tasks as running without starting them.
+
+As a program, it joins COUNT workers at ADDRESS with the token from stdin, prints a line and waits.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import random
 import secrets
+import sys
 import time
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
@@ -14,6 +19,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
+from swarm.host.sockets.listener import allow_many_connections
 from swarm.node.errors import JoinError
 from swarm.node.joining import join_cluster
 from swarm.node.listeners import CHANNEL_OPTIONS
@@ -21,7 +27,6 @@ from swarm.security.certificates import Request, create_request
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 
-_HEARTBEAT_S = 1.0
 _RECONNECT_S = 0.2
 _CONCURRENT_JOINS = 4
 _JOIN_TIMEOUT_S = 60.0
@@ -29,7 +34,7 @@ _JOIN_TIMEOUT_S = 60.0
 
 @dataclass(slots=True)
 class _Worker:
-    hostname: str
+    description: api.NodeDescription
     bundle: NodeBundle
     # Manager addresses, in the order in which they are tried.
     managers: Sequence[str]
@@ -38,8 +43,8 @@ class _Worker:
     _outgoing: asyncio.Queue[api.AgentMessage] = field(
         default_factory=asyncio.Queue[api.AgentMessage]
     )
-    _incarnation: int = 0
-    _revision: int = 0
+    _hello: api.SessionHello = field(default_factory=api.SessionHello)
+    _period_s: float = 1.0
     # Cancelling isn't enough to stop the worker, because gRPC may turn it into an RPC error.
     _stopping: bool = False
 
@@ -59,30 +64,28 @@ class _Worker:
     async def _run_session(self, channel: grpc.aio.Channel) -> None:
         self._outgoing = asyncio.Queue()
         async for message in DispatcherStub(channel).Session(self._agent_messages()):
-            if message.HasField("assignments"):
+            self._hello.routes_version = message.routes_version or self._hello.routes_version
+            if message.HasField("info"):
+                self._period_s = message.info.heartbeat_period_ns / 1e9
+            elif message.HasField("assignments"):
                 self._on_assignments(message.assignments)
             elif message.HasField("acknowledged"):
                 self._on_acknowledged(message.acknowledged.updates)
 
     async def _agent_messages(self) -> AsyncIterator[api.AgentMessage]:
-        yield api.AgentMessage(
-            hello=api.SessionHello(
-                description=_describe_node(self.hostname),
-                address="127.0.0.1",
-                incarnation=self._incarnation,
-                store_version=self._revision,
-            )
-        )
+        self._hello.MergeFrom(api.SessionHello(description=self.description, address="127.0.0.1"))
+        yield api.AgentMessage(hello=self._hello)
         while True:
             try:
-                async with asyncio.timeout(_HEARTBEAT_S):
+                async with asyncio.timeout(self._period_s * random.uniform(0.9, 1.1)):
                     message = await self._outgoing.get()
             except TimeoutError:
                 message = api.AgentMessage(heartbeat=api.SessionHeartbeat())
             yield message
 
     def _on_assignments(self, assignments: api.Assignments) -> None:
-        self._incarnation, self._revision = assignments.incarnation, assignments.store_version
+        self._hello.incarnation = assignments.incarnation
+        self._hello.store_version = assignments.store_version
         self.running.difference_update(assignments.removed_task_ids)
         updates: list[api.TaskStatusUpdate] = []
         for task in assignments.tasks:
@@ -121,6 +124,8 @@ def _describe_node(hostname: str) -> api.NodeDescription:
     description.resources.nano_cpus = 64 * 10**9
     description.resources.memory_bytes = 256 << 30
     description.engine.runtime = "simulated"
+    # With a data path, every node needs a route to every other one.
+    description.data_path.MergeFrom(api.DataPath(address="192.0.2.1", mtu=1500, machine=hostname))
     return description
 
 
@@ -141,10 +146,7 @@ class SimulatedWorkers:
 
     async def __aenter__(self) -> SimulatedWorkers:
         gate = asyncio.Semaphore(_CONCURRENT_JOINS)
-        self._workers = await asyncio.gather(
-            *(self._join_worker(n, gate) for n in range(self._count))
-        )
-        self._tasks = [asyncio.create_task(worker.run()) for worker in self._workers]
+        await asyncio.gather(*(self._start_worker(n, gate) for n in range(self._count)))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -154,20 +156,20 @@ class SimulatedWorkers:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _join_worker(self, number: int, gate: asyncio.Semaphore) -> _Worker:
-        hostname = f"simulated-{number}"
-        keys = create_request()
-        request = api.JoinClusterRequest(
-            token=self._token,
-            csr_pem=keys.csr_pem,
-            description=_describe_node(hostname),
-            address="127.0.0.1",
-        )
+    async def _start_worker(self, number: int, gate: asyncio.Semaphore) -> None:
         async with gate:
+            description, keys = _describe_node(f"simulated-{number}"), create_request()
+            request = api.JoinClusterRequest(
+                token=self._token,
+                csr_pem=keys.csr_pem,
+                description=description,
+                address="127.0.0.1",
+            )
             bundle, answer = await self._request_join(request, keys)
         managers = [manager.address for manager in answer.managers]
         turn = number % len(managers)
-        return _Worker(hostname, bundle, [*managers[turn:], *managers[:turn]])
+        self._workers.append(_Worker(description, bundle, [*managers[turn:], *managers[:turn]]))
+        self._tasks.append(asyncio.create_task(self._workers[-1].run()))
 
     async def _request_join(
         self, request: api.JoinClusterRequest, keys: Request
@@ -181,3 +183,14 @@ class SimulatedWorkers:
                 if time.monotonic() > deadline:
                     raise
                 await asyncio.sleep(_RECONNECT_S)
+
+
+async def _hold_sessions(count: int, join_address: str, token: str) -> None:
+    async with SimulatedWorkers(count, join_address, token):
+        print("joined", flush=True)
+        await asyncio.Event().wait()
+
+
+if __name__ == "__main__":
+    allow_many_connections()
+    asyncio.run(_hold_sessions(int(sys.argv[1]), sys.argv[2], input()))

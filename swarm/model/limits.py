@@ -220,7 +220,7 @@ SESSIONS_PER_NODE = Rate(per_s=1, burst=20)
 AGENT_MESSAGES = Rate(per_s=100, burst=500)
 AGENT_MESSAGE_UNIT_BYTES = 16 << 10
 # The rate limit for joins with a valid token. Strangers can't use it up.
-JOIN_REQUESTS = Rate(per_s=20, burst=40)
+JOIN_REQUESTS = Rate(per_s=100, burst=100)
 # Calls to the join port wait for their turn at this rate. None is refused, and the limit on
 # connections keeps the wait under two seconds.
 JOIN_PORT_CALLS = Rate(per_s=200, burst=200)
