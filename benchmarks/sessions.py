@@ -32,7 +32,7 @@ async def _join_workers(cluster: Cluster, network: Network, count: int, stack: E
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     )
-    stack.callback(processes.kill, [process.pid])
+    stack.callback(processes.kill, [process.pid])  # Closing each session would take long.
     assert process.stdin is not None
     assert process.stdout is not None
     process.stdin.write(f"{cluster.worker_token}\n".encode())

@@ -1,6 +1,7 @@
 """Fake workers that hold real sessions and report tasks as running without starting them.
 
-As a program, it joins COUNT workers at ADDRESS with the token from stdin, prints a line and waits.
+As a program, it joins COUNT workers at ADDRESS with the token from stdin. It then prints a line,
+and holds the sessions until stdin ends.
 """
 
 from __future__ import annotations
@@ -188,7 +189,7 @@ class SimulatedWorkers:
 async def _hold_sessions(count: int, join_address: str, token: str) -> None:
     async with SimulatedWorkers(count, join_address, token):
         print("joined", flush=True)
-        await asyncio.Event().wait()
+        await asyncio.to_thread(sys.stdin.read)
 
 
 if __name__ == "__main__":
