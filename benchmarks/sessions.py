@@ -22,6 +22,8 @@ from swarm import api
 _WRITES = 200
 # After the last join, every node first gets the routes to the newest nodes.
 _SETTLE_S = 20.0
+# A new leader of 10,000 nodes gives up on a node after at most 65 s.
+_RESTART_S = 70.0
 
 
 async def _join_workers(cluster: Cluster, network: Network, count: int, stack: ExitStack) -> None:
@@ -45,6 +47,12 @@ async def _list_nodes(leader: NodeProcess) -> list[api.Node]:
     return [view.node for view in listed.nodes]
 
 
+def _count_disturbed(nodes: list[api.Node], since_ns: int) -> int:
+    """Return how many nodes haven't been ready all the time."""
+    statuses = (node.status for node in nodes)
+    return sum(s.state != api.NODE_STATE_READY or s.changed_at_ns > since_ns for s in statuses)
+
+
 async def _measure_size(leader: NodeProcess, seconds: float, report: Report) -> None:
     began_ns, pids = time.time_ns(), leader.pids()[:1]
     before = processes.cpu_seconds(pids)
@@ -56,15 +64,23 @@ async def _measure_size(leader: NodeProcess, seconds: float, report: Report) -> 
         await leader.control.CreateService(create_request(f"w{began_ns}-{number}"), timeout=30)
         writes_ms.append(1000 * (time.perf_counter() - started))
         await asyncio.sleep(0.02)
-    statuses = [node.status for node in await _list_nodes(leader)]
-    size = f"{len(statuses):,} nodes"
+    nodes = await _list_nodes(leader)
+    size = f"{len(nodes):,} nodes"
     cpu = Row("CPU of swarmd", size, "% of a core", [100 * share])
     cpu.extra["MiB"] = processes.resident_mib(pids[0])
-    cpu.extra["nodes that weren't always ready"] = sum(
-        each.state != api.NODE_STATE_READY or each.changed_at_ns > began_ns for each in statuses
-    )
+    cpu.extra["nodes that weren't always ready"] = _count_disturbed(nodes, began_ns)
     report.add(cpu)
     report.add(Row("a write", size, "ms", writes_ms))
+
+
+async def _measure_restart(cluster: Cluster, report: Report) -> None:
+    """Kill the manager, so that all agents connect again at the same time."""
+    leader, began_ns = cluster.nodes[0], time.time_ns()
+    cluster.power_cut(leader)
+    await cluster.start(leader)
+    await asyncio.sleep(_RESTART_S)
+    count = _count_disturbed(await _list_nodes(leader), began_ns)
+    report.add(Row("nodes that went down after the manager's restart", OURS, "", [count]))
 
 
 async def _measure_loss(cluster: Cluster, network: Network, report: Report) -> None:
@@ -94,6 +110,7 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
                     joined = size
                     await asyncio.sleep(_SETTLE_S)
                     await _measure_size(cluster.nodes[0], arguments.seconds, report)
+                await _measure_restart(cluster, report)
                 await _measure_loss(cluster, network, report)
 
 

@@ -7,19 +7,13 @@ and holds the sessions until stdin ends.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import random
 import secrets
 import sys
 import time
-from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass, field
-
-import grpc
-import grpc.aio
+from collections.abc import Iterable, Sequence
 
 from swarm import api
-from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.sockets.listener import allow_many_connections
 from swarm.node.errors import JoinError
 from swarm.node.joining import join_cluster
@@ -27,76 +21,70 @@ from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security.certificates import Request, create_request
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
+from swarm.worker.core import effects, events
+from swarm.worker.core.outbox import Outbox
+from swarm.worker.core.session import Session, SessionEvent, SessionTimes
+from swarm.worker.session import ManagerStreams
 
 _RECONNECT_S = 0.2
 _CONCURRENT_JOINS = 4
 _JOIN_TIMEOUT_S = 60.0
 
 
-@dataclass(slots=True)
 class _Worker:
-    description: api.NodeDescription
-    bundle: NodeBundle
-    # Manager addresses, in the order in which they are tried.
-    managers: Sequence[str]
-    # IDs of the tasks whose RUNNING status the managers have committed.
-    running: set[str] = field(default_factory=set[str])
-    _outgoing: asyncio.Queue[api.AgentMessage] = field(
-        default_factory=asyncio.Queue[api.AgentMessage]
-    )
-    _hello: api.SessionHello = field(default_factory=api.SessionHello)
-    _period_s: float = 1.0
-    # Cancelling isn't enough to stop the worker, because gRPC may turn it into an RPC error.
-    _stopping: bool = False
+    """The agent's real session code, with nothing behind it."""
 
-    def stop(self) -> None:
-        self._stopping = True
+    def __init__(
+        self, description: api.NodeDescription, bundle: NodeBundle, managers: Sequence[str]
+    ) -> None:
+        # IDs of the tasks whose RUNNING status the managers have committed.
+        self.running: set[str] = set()
+        self._session = Session(random.Random(), SessionTimes(), Outbox())
+        self._streams = ManagerStreams(
+            lambda address: manager_channel(address, bundle, CHANNEL_OPTIONS), self._handle_event
+        )
+        self._loop = asyncio.get_running_loop()
+        self._timer = self._loop.call_soon(self._handle_event, events.Wake())
+        loaded = events.Loaded([], managers, api.NODE_ROLE_WORKER, description, "127.0.0.1")
+        self._session.begin(loaded, (), self._loop.time())
 
-    async def run(self) -> None:
-        for address in itertools.cycle(self.managers):
-            if self._stopping:
-                return
-            try:
-                async with manager_channel(address, self.bundle, CHANNEL_OPTIONS) as channel:
-                    await self._run_session(channel)
-            except grpc.aio.AioRpcError:
-                await asyncio.sleep(_RECONNECT_S)
+    async def stop(self) -> None:
+        self._session.deregister()
+        self._timer.cancel()
+        await self._streams.close(0)
 
-    async def _run_session(self, channel: grpc.aio.Channel) -> None:
-        self._outgoing = asyncio.Queue()
-        async for message in DispatcherStub(channel).Session(self._agent_messages()):
-            self._hello.routes_version = message.routes_version or self._hello.routes_version
-            if message.HasField("info"):
-                self._period_s = message.info.heartbeat_period_ns / 1e9
-            elif message.HasField("assignments"):
-                self._on_assignments(message.assignments)
-            elif message.HasField("acknowledged"):
-                self._on_acknowledged(message.acknowledged.updates)
+    def _handle_event(self, event: events.Event) -> None:
+        assert isinstance(event, SessionEvent)
+        if isinstance(event, events.Received):
+            self._on_acknowledged(event.message.acknowledged.updates)
+        now = self._loop.time()
+        self._perform(self._session.handle(event, now))
+        self._perform(self._session.run_timers(now))
+        self._timer.cancel()
+        if (at := self._session.next_wakeup()) is not None:
+            self._timer = self._loop.call_at(at, self._handle_event, events.Wake())
 
-    async def _agent_messages(self) -> AsyncIterator[api.AgentMessage]:
-        self._hello.MergeFrom(api.SessionHello(description=self.description, address="127.0.0.1"))
-        yield api.AgentMessage(hello=self._hello)
-        while True:
-            try:
-                async with asyncio.timeout(self._period_s * random.uniform(0.9, 1.1)):
-                    message = await self._outgoing.get()
-            except TimeoutError:
-                message = api.AgentMessage(heartbeat=api.SessionHeartbeat())
-            yield message
+    def _perform(self, outputs: Iterable[object]) -> None:
+        for output in outputs:
+            match output:
+                case effects.Connect(session, address):
+                    self._streams.connect(session, address)
+                case effects.Send(session, message):
+                    self._streams.send(session, message)
+                case effects.Disconnect(session):
+                    self._streams.disconnect(session)
+                case api.Assignments():
+                    self._on_assignments(output)
+                case _:
+                    pass
 
     def _on_assignments(self, assignments: api.Assignments) -> None:
-        self._hello.incarnation = assignments.incarnation
-        self._hello.store_version = assignments.store_version
         self.running.difference_update(assignments.removed_task_ids)
-        updates: list[api.TaskStatusUpdate] = []
         for task in assignments.tasks:
-            state = _next_state(task)
-            if state is not None:
-                updates.append(api.TaskStatusUpdate(task_id=task.id, status=_new_status(state)))
+            if (state := _next_state(task)) is not None:
+                self._session.put_status(task.id, _new_status(state))
             elif task.status.state == api.TASK_STATE_RUNNING:
                 self.running.add(task.id)
-        if updates:
-            self._outgoing.put_nowait(api.AgentMessage(statuses=api.StatusReport(updates=updates)))
 
     def _on_acknowledged(self, updates: Sequence[api.TaskStatusUpdate]) -> None:
         for update in updates:
@@ -138,7 +126,6 @@ class SimulatedWorkers:
         self._join_address = join_address
         self._token = token
         self._workers: list[_Worker] = []
-        self._tasks: list[asyncio.Task[None]] = []
 
     @property
     def running(self) -> int:
@@ -151,11 +138,7 @@ class SimulatedWorkers:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for worker in self._workers:
-            worker.stop()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*(worker.stop() for worker in self._workers))
 
     async def _start_worker(self, number: int, gate: asyncio.Semaphore) -> None:
         async with gate:
@@ -168,9 +151,7 @@ class SimulatedWorkers:
             )
             bundle, answer = await self._request_join(request, keys)
         managers = [manager.address for manager in answer.managers]
-        turn = number % len(managers)
-        self._workers.append(_Worker(description, bundle, [*managers[turn:], *managers[:turn]]))
-        self._tasks.append(asyncio.create_task(self._workers[-1].run()))
+        self._workers.append(_Worker(description, bundle, managers))
 
     async def _request_join(
         self, request: api.JoinClusterRequest, keys: Request

@@ -248,8 +248,11 @@ class SessionInfo(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     ROOT_IDS_FIELD_NUMBER: _builtins.int
     MANAGER_IDS_FIELD_NUMBER: _builtins.int
+    RECONNECT_SPREAD_NS_FIELD_NUMBER: _builtins.int
     session_id: _builtins.str
     heartbeat_period_ns: _builtins.int
+    reconnect_spread_ns: _builtins.int
+    """The managers need about this long to accept all nodes again. It is 0 in a small cluster."""
     @_builtins.property
     def managers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ManagerAddress]: ...
     @_builtins.property
@@ -273,10 +276,11 @@ class SessionInfo(_message.Message):
         node: _node_pb2.Node | None = ...,
         root_ids: _abc.Iterable[_builtins.str] | None = ...,
         manager_ids: _abc.Iterable[_builtins.str] | None = ...,
+        reconnect_spread_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_period_ns", b"heartbeat_period_ns", "manager_ids", b"manager_ids", "managers", b"managers", "node", b"node", "root_ids", b"root_ids", "session_id", b"session_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_period_ns", b"heartbeat_period_ns", "manager_ids", b"manager_ids", "managers", b"managers", "node", b"node", "reconnect_spread_ns", b"reconnect_spread_ns", "root_ids", b"root_ids", "session_id", b"session_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -122,6 +122,7 @@ class Session:
         self._answered = False
         self._complete = False  # True once the manager has sent the node's full list of tasks.
         self._backoff_s = times.backoff_min_s
+        self._backoff_max_s = times.backoff_max_s
         self._connect_at: float | None = None
         self._answer_by = 0.0
         self._heartbeat_s = times.heartbeat_s
@@ -244,7 +245,8 @@ class Session:
         self._manager = address
         self._answered = self._complete = False
         self._connect_at = None
-        self._answer_by = now + self._times.answer_s
+        # If thousands of agents kept giving up, a manager would never finish a handshake.
+        self._answer_by = now + max(self._times.answer_s, self._backoff_s)
         incarnation, store_version = self.position
         self._sent_description = self._description
         hello = api.SessionHello(
@@ -324,6 +326,7 @@ class Session:
         if period_s > 0 and period_s != self._heartbeat_s:
             self._heartbeat_s = period_s
             self._heartbeat_at = min(self._heartbeat_at, now + period_s)
+        self._backoff_max_s = max(self._times.backoff_max_s, info.reconnect_spread_ns / 1e9)
         if info.managers:
             self._known = tuple(manager.address for manager in info.managers)
         if not self._answered:
@@ -436,7 +439,7 @@ class Session:
         self._end_session()
         self._out.append(effects.SessionDown(reason, refused))
         self._connect_at = now + self._backoff_s * (0.5 + self._rng.random())
-        self._backoff_s = min(self._backoff_s * 2, self._times.backoff_max_s)
+        self._backoff_s = min(self._backoff_s * 2, self._backoff_max_s)
 
     def _end_session(self) -> None:
         self._session = None

@@ -40,11 +40,13 @@ NOT_RESTARTED = "swarmd was stopped and hasn't returned"
 
 
 def heartbeat_period_ns(view: View, scale: Scale) -> int:
-    """Return the agents' heartbeat period, which grows with the cluster in whole seconds."""
-    return max(
-        _configured_period_ns(view),
-        len(view.nodes()) // scale.nodes_per_heartbeat_s * NS_PER_SECOND,
-    )
+    """Return the agents' heartbeat period, which grows with the cluster."""
+    return max(_configured_period_ns(view), period_for_size_ns(view, scale))
+
+
+def period_for_size_ns(view: View, scale: Scale) -> int:
+    """Return the time in which the managers can hear from every node, in whole seconds."""
+    return len(view.nodes()) // scale.nodes_per_heartbeat_s * NS_PER_SECOND
 
 
 def _configured_period_ns(view: View) -> int:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.data_paths import data_path_port
-from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns
+from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate, incarnation_of
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
@@ -408,6 +408,7 @@ class Sessions:
             node=node,
             root_ids=trusted_root_ids(cluster),
             manager_ids=manager_ids(view),
+            reconnect_spread_ns=period_for_size_ns(view, self._scale),
         )
 
     def _new_duties(
