@@ -24,6 +24,21 @@ def test_hello_carries_the_last_applied_version(world):
     assert hellos[0].description.hostname == "host1"
 
 
+def test_hello_names_the_routes_unless_some_were_rejected(world):
+    def reconnect():
+        world.give(events.SessionClosed(world.manager.session, "reset"))
+        world.pass_time(1)
+        hello = [m.hello for m in world.manager.heard if m.HasField("hello")][-1]
+        return hello.routes_version, hello.routed_networks.ids
+
+    world.receive(routes_version=7, routed_networks=api.RoutedNetworks(ids=["back"]))
+    world.receive(routes_version=8)
+    assert reconnect() == (8, ["back"])
+    invalid = api.Assignments(incarnation=1, store_version=9, tasks=[api.Task(id="no spec")])
+    world.receive(assignments=invalid, routes_version=9)
+    assert reconnect()[0] == 0
+
+
 def test_heartbeat_uses_the_period_from_the_manager(world):
     world.pass_time(10)
     assert 9 <= kinds(world).count("heartbeat") <= 12
@@ -61,6 +76,35 @@ def test_reconnect_backoff_grows_up_to_one_second(new_world):
     assert all(0.5 <= gap <= 1.5 for gap in gaps[4:])
     addresses = [c.address for c in world.of(effects.Connect)]
     assert {*addresses[:3]} == {*addresses[3:6]} == {"m1:1", "m2:1", "m3:1"}
+
+
+def test_agent_of_large_cluster_retries_ever_more_rarely(world):
+    world.send_info(reconnect_spread_ns=10_000_000_000)
+    world.held = {effects.Send}
+    world.give(events.SessionClosed(world.manager.session, "reset"))
+    world.pass_time(60)
+    before = len(world.of(effects.Connect))
+    world.pass_time(60)
+    assert 2 <= len(world.of(effects.Connect)) - before <= 4
+
+
+def test_late_task_waits_a_period_to_start_and_to_stop(world):
+    def send_late(task):
+        assignments = api.Assignments(incarnation=1, store_version=5, tasks=[task])
+        assignments.late_task_ids.append(task.id)
+        world.receive(assignments=assignments)
+
+    task = world.assign("t1", desired=api.TASK_STATE_READY)
+    for desired, effect in (
+        (api.TASK_STATE_RUNNING, effects.Start),
+        (api.TASK_STATE_SHUTDOWN, effects.Stop),
+    ):
+        task.desired_state = desired
+        send_late(task)
+        world.pass_time(1.05)
+        assert not world.of(effect)
+        world.pass_time(0.1)
+        assert world.of(effect)
 
 
 def test_agent_leaves_a_manager_that_never_answers(world):
