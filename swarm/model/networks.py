@@ -177,11 +177,6 @@ def ip_of(address: api.NetworkAddress) -> str:
     return address.address.partition("/")[0]
 
 
-def primary_ip_of(addresses: Iterable[api.NetworkAddress]) -> str:
-    """Return the task IP that published ports are forwarded to, or "" if there is none."""
-    return next((ip_of(address) for address in addresses if address.primary), "")
-
-
 def node_port_of(join_port: int) -> int:
     """Return the TCP port on which a manager serves the cluster's nodes and clients."""
     return join_port + 1

@@ -18,6 +18,7 @@ from swarm.simulation.roots import can_verify
 from swarm.simulation.violation import Violation
 from swarm.simulation.volume_steps import StepRunner
 from swarm.worker.core import effects, events
+from swarm.worker.core.network.routes import RouteRows
 from swarm.worker.core.state_machine import AgentConfig, AgentCore
 
 if TYPE_CHECKING:
@@ -132,8 +133,8 @@ class AgentHost(Restartable):
         self.containers = containers
         self.rows: dict[tuple[str, str], bytes] = {}
         self.core: AgentCore | None = None
-        # The proxy's routes are keyed by service ID, and its listening ports by task ID.
-        self.ingress: dict[str, api.IngressService] = {}
+        # The routes that the proxy and the DNS server have, and the proxy's ports by task ID.
+        self.routes = RouteRows()
         self.listening: dict[str, list[api.PortEndpoint]] = {}
         self.is_disk_full = False
         # The space on the disk while it is too full to create a container, and otherwise None.
@@ -190,7 +191,7 @@ class AgentHost(Restartable):
         self._paused = False
         self._backlog.clear()
         self._wake_at = None
-        self.ingress.clear()
+        self.routes = RouteRows()
         self.listening.clear()
         self._closed_at.clear()
         self.containers.agent_gone()
@@ -353,14 +354,8 @@ class AgentHost(Restartable):
                 ]
                 self.listening[task_id] = endpoints
                 self._submit_after(0.001, events.PortsOpened(task_id, endpoints))
-            case effects.UpdateIngress(complete, services):
-                if complete:
-                    self.ingress.clear()
-                for service in services:
-                    if service.ports or service.networks or service.backends:
-                        self.ingress[service.service_id] = service
-                    else:
-                        self.ingress.pop(service.service_id, None)
+            case effects.UpdateRoutes(changes):
+                self.routes.apply_changes(changes)
             case effects.ClosePorts(task_id, drain_s, _):
                 self.listening.pop(task_id, None)
                 self._closed_at[task_id] = self.machine.clock.monotonic(self.cluster.loop.now)

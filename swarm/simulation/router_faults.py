@@ -59,7 +59,7 @@ class RouterFaults:
     def _use_ports(self) -> control.Steps:
         """Let a machine's programs open some of the published ports, and close all others."""
         machine = self._pick_machine()
-        ports = (port for row in machine.agent.ingress.values() for port in row.ports)
+        ports = (port for row in machine.agent.routes.services.values() for port in row.ports)
         used = (Published.of(port) for port in ports if self._rng.random() < 0.5)
         machine.router.use_ports(frozenset(used))
         yield 0.0

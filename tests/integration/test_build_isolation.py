@@ -18,6 +18,7 @@ import pytest
 
 from swarm import api
 from swarm.images import room
+from swarm.model.scale import Scale
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network import facts
@@ -79,10 +80,10 @@ class Network:
         self.router = router
         self.events = asyncio.Queue[events.Event]()
         self.builds = BuildNetworks(identity, router, self.events.put_nowait)
-        self._core = NetworkCore(identity.node_id, Journal())
+        self._core = NetworkCore(identity.node_id, Journal(), Scale())
         loaded = api.NodeDescription(data_path=router.data_path)
         self._core.load_rows(events.Loaded([], [], api.NODE_ROLE_WORKER, loaded, ""))
-        self._core.apply_assignments(api.Assignments(complete=True))
+        self._core.apply_assignments(api.Assignments(routes={"complete": True}))
 
     async def run(self) -> None:
         while True:

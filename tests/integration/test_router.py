@@ -26,9 +26,11 @@ import pytest
 
 from swarm import api
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, ROUTER_PACKETS_PER_TASK
+from swarm.model.scale import Scale
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.network.dns_process import DnsProcess
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_namespace
@@ -37,6 +39,7 @@ from swarm.worker.runtime.port import Identity, TaskNetwork
 from swarm.worker.runtime.processes import ProcessId, is_alive, send_signal
 from tests.support.needs import needs
 from tests.support.paths import ROOT
+from tests.support.routes import RouteFeed
 from tests.support.waiting import until
 
 pytestmark = needs("root", "ip", "nft", "iptables", "conntrack", "ethtool")
@@ -105,7 +108,13 @@ class Node:
     number: int
     machine: Place
     address: str
-    plan: Plan
+
+    def __post_init__(self) -> None:
+        self.forget_plan()
+
+    def forget_plan(self) -> None:
+        self.plan = Plan(self.identity.node_id, Scale())
+        self.feed = RouteFeed(self.plan.apply_changes, self.identity.node_id)
 
     @property
     def names(self) -> RouterNames:
@@ -141,6 +150,7 @@ class Site:
         self.client.run(f"ip link add sw up type bridge; ip addr add {CLIENT}/24 dev sw")
         self.network = api.Network(id="front", subnet="10.0.1.0/24", gateway="10.0.1.1")
         self.networks = [self.network]
+        self.backends: list[api.IngressBackend] = []
         self.service = api.IngressService(
             service_id="web",
             addresses=[api.NetworkAddress(network_id="front", address=f"{VIRTUAL_ADDRESS}/24")],
@@ -169,7 +179,7 @@ class Site:
         address = f"2001:db8::{number}" if ipv6 else f"192.0.2.{number}"
         machine.run(f"ip addr add {address}/24 dev eth0 {'nodad' if ipv6 else ''}")
         identity = Identity(self._cluster_id, f"node{number}")
-        node = Node(identity, number, machine, address, Plan(identity.node_id))
+        node = Node(identity, number, machine, address)
         await node.open()
         self._stack.push_async_callback(node.remove)
         self.nodes.append(node)
@@ -181,9 +191,9 @@ class Site:
         task, network = Task(self._stack), network or self.network
         link = api.NetworkAddress(network_id=network.id, address=f"{address}/24", primary=True)
         node.plan.set_task(task.name, [link])
-        self.service.backends.add(
-            task_id=task.name, node_id=node.identity.node_id, addresses=[link], ready=ready
-        )
+        backend = api.IngressBackend(task_id=task.name, service_id="web", addresses=[link])
+        backend.node_id, backend.ready = node.identity.node_id, ready
+        self.backends.append(backend)
         joined = TaskNetwork(network.id, network.id, link.address, network.gateway, 1450)
         device = facts.link_device(task.name, network.id)
         await node.router.create_link(device, joined, "eth0", str(NAMESPACES / task.name))
@@ -225,13 +235,13 @@ class Site:
         return "packets 0" not in listing
 
     async def converge(self) -> None:
-        assignments = api.Assignments(complete=True, networks=self.networks, ingress=[self.service])
+        routes = api.Routes(networks=self.networks, services=[self.service], backends=self.backends)
         for node in self.nodes:
-            assignments.nodes.add(
+            routes.nodes.add(
                 node_id=node.identity.node_id, number=node.number, data_path=node.router.data_path
             )
         for node in self.nodes:
-            node.plan.apply_assignments(assignments)
+            node.feed.send(routes, complete=True)
             await node.repair()
 
     async def start_pair(self, first: Node, second: Node) -> tuple[Task, Task]:
@@ -265,7 +275,7 @@ async def test_traffic_crosses_machines_and_keeps_its_sender(site: Site) -> None
     await first.open()
     assert await first.router.read_facts() == set(first.plan.facts)
 
-    first.plan = Plan(first.identity.node_id)
+    first.forget_plan()
     await first.repair()
 
 
@@ -381,8 +391,8 @@ async def test_connection_to_ended_task_reaches_another(
     client = place.start_connecting(destination)
 
     # The late node removes the route but forgets no connection, as if its agent died in between.
-    del site.service.backends[1]
-    site.service.backends[-1].ready = True
+    del site.backends[1]
+    site.backends[-1].ready = True
     await site.converge()
 
     client.sendall(b"x")
@@ -396,14 +406,14 @@ async def test_connection_to_last_task_waits_for_the_next(site: Site) -> None:
     other.plan.set_leaving(["10.0.1.12"])
     await other.repair()
     client = site.client.start_connecting((late.address, 8080))
-    del site.service.backends[1]
+    del site.backends[1]
     await site.converge()
     await late.router.forget_unanswered(["10.0.1.12"])
     site.client.run("iptables -A OUTPUT -p tcp --syn")
     read_counter = "iptables-save -c | grep SYN"
     until(lambda: "[0:0]" not in site.client.run(read_counter), TIMEOUT_S, "the SYN is repeated")
 
-    site.service.backends[0].ready = True
+    site.backends[0].ready = True
     await site.converge()
 
     client.sendall(b"x")
@@ -652,7 +662,7 @@ async def test_forgotten_udp_flow_reaches_the_new_task(site: Site) -> None:
         assert receiver.recv(1) == b"x"
 
     async def swap_ready_task() -> None:
-        for backend in site.service.backends:
+        for backend in site.backends:
             backend.ready = not backend.ready
         await site.converge()
 
@@ -819,7 +829,8 @@ def deliver_datagram(caller: Task, server: Task) -> bool:
 def feed_names(node: Node, marker: Path, service_name: str) -> DnsProcess:
     """Act as a new agent whose task 10.0.1.11 can look up one service."""
     names = DnsProcess(node.router.create_socket, node.router.names, marker)
-    names.set_networks([api.Network(id="front", spec={"internal": True})])
+    network = api.Network(id="front", spec={"internal": True})
+    names.apply_changes(RouteChanges(networks={"front": network}))
     address = api.NetworkAddress(network_id="front", address="10.0.1.11/24")
     names.set_asker(Asker("caller", [address]))
     rename_service(names, service_name)
@@ -830,7 +841,7 @@ def rename_service(names: DnsProcess, name: str) -> None:
     service = api.IngressService(service_id="web", service_name=name)
     service.networks.add(network_id="front")
     service.addresses.add(network_id="front", address=f"{VIRTUAL_ADDRESS}/24")
-    names.update_services([service], complete=False)
+    names.apply_changes(RouteChanges(services={"web": service}))
 
 
 def resolves(task: Task, name: str, kind: int = socket.SOCK_DGRAM) -> bool:

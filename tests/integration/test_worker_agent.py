@@ -34,6 +34,7 @@ from swarm.worker.database import Database, DatabaseError
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import HealthStatus, RuntimeFailed, RuntimeRefused
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.routes import build_routes
 from tests.support.waiting import WAIT_S
 
 CLUSTER = "c" * 25
@@ -46,7 +47,7 @@ class Dispatcher(DispatcherServicer):
         self.address = ""
         self.tasks = {}
         self.revisions = {}
-        self.ingress = []
+        self.routes = api.Routes(complete=True)
         self.revision = 1
         self.role = api.NODE_ROLE_WORKER
         self.statuses = {}
@@ -107,7 +108,7 @@ class Dispatcher(DispatcherServicer):
             fields = {
                 "tasks": self.tasks.values(),
                 "revisions": self.revisions.values(),
-                "ingress": self.ingress,
+                "routes": self.routes,
             }
         return api.ManagerMessage(
             assignments=api.Assignments(
@@ -257,9 +258,9 @@ async def test_agent_accepts_ingress_table_of_100_000_tasks(dispatcher, agent):
     """The table is twice gRPC's default message limit, which used to break every session."""
     endpoint = api.PortEndpoint(target_port=80, host="10.0.10.10", port=40_000)
     backend = api.IngressBackend(task_id="t" * 25, node_id="n" * 25, endpoints=[endpoint])
-    dispatcher.ingress = [api.IngressService(service_id="s9", backends=[backend] * 100_000)]
+    dispatcher.routes.backends.extend([backend] * 100_000)
     await dispatcher.until(lambda: dispatcher.hellos)
-    dispatcher.change(ingress=dispatcher.ingress)
+    dispatcher.change(routes=dispatcher.routes)
     dispatcher.run("t1", "exec sleep 600")
     await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     assert len(dispatcher.hellos) == 1
@@ -360,11 +361,8 @@ async def test_a_published_port_leads_to_the_task(dispatcher, agent, tmp_path):
     dispatcher.run("t1", command, endpoint=ports)
     status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     assert len(status.endpoints) == 1
-    backend = api.IngressBackend(task_id="t1", endpoints=status.endpoints)
-    service = api.IngressService(
-        service_id="s-t1", service_name="web", ports=ports.ports, backends=[backend]
-    )
-    dispatcher.change(ingress=[service])
+    backend = api.IngressBackend(task_id="t1", ready=True, endpoints=status.endpoints)
+    dispatcher.change(routes=build_routes("s-t1", [backend], service_name="web", ports=ports.ports))
 
     async def get():
         reader, writer = await asyncio.open_connection("127.0.0.1", published)

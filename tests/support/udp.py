@@ -13,6 +13,7 @@ from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.runtime.port import Endpoint, Port
 from tests.support.inline_proxy import InlineProxy
+from tests.support.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S
 
 ANY, LOOPBACK = "0.0.0.0", "127.0.0.1"
@@ -44,6 +45,7 @@ class Node:
     def __init__(self) -> None:
         self.warnings: list[str] = []
         self.ports = NodePorts("n1", ANY, LOOPBACK, self.warnings.append)
+        self.feed = RouteFeed(self.ports.update_routes)
         self._open: list[Program | Client] = []
 
     async def program(self, name: str) -> Program:
@@ -65,15 +67,18 @@ class Node:
         return await self.ports.open_task(task_id, [TaskPort(TARGET, program.endpoint)])
 
     def publish(self, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]) -> None:
-        self.ports.update_services([published("s", port, backends)], complete=False)
+        self.feed.send(published("s", port, backends))
 
 
 def published(
     service_id: str, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]
-) -> api.IngressService:
+) -> api.Routes:
     ports = [api.PortConfig(target_port=53, published_port=port, protocol=api.PROTOCOL_UDP)]
-    tasks = [api.IngressBackend(task_id=key, endpoints=ends) for key, ends in backends.items()]
-    return api.IngressService(service_id=service_id, ports=ports, backends=tasks)
+    tasks = [
+        api.IngressBackend(task_id=key, ready=True, endpoints=ends)
+        for key, ends in backends.items()
+    ]
+    return build_routes(service_id, tasks, ports=ports)
 
 
 class Client:

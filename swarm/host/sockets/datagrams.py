@@ -12,7 +12,7 @@ import errno
 import socket
 import struct
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
@@ -78,7 +78,8 @@ class DatagramRelay:
 
     `sock` comes from `bind_datagrams`. `pick` chooses the backend for a new client, or returns None
     to drop the datagram. `failed` is called when a backend refuses a datagram. `create_socket`
-    returns a non-blocking socket that can reach a backend.
+    returns a non-blocking socket that can reach a backend. A client keeps its backend until
+    `is_replaced` returns True for it.
     """
 
     def __init__(
@@ -87,22 +88,19 @@ class DatagramRelay:
         pick: Callable[[float], Target | None],
         failed: Callable[[Any, float], None],
         create_socket: Callable[[Any], socket.socket],
+        is_replaced: Callable[[Any], bool] = lambda _: False,
     ) -> None:
         self._sock = sock
         self._pick = pick
         self._failed = failed
         self._create_socket = create_socket
+        self._is_replaced = is_replaced
         self._loop = asyncio.get_running_loop()
         # The most recently used flow comes last.
         self._flows: OrderedDict[_FlowKey, _Flow] = OrderedDict()
-        self._wanted: Collection[Target] = ()
         self._takes_clients = True
         self._loop.add_reader(sock, self._on_readable)
         self._sweep = self._loop.call_later(IDLE_S / 4, self._expire_flows)
-
-    def set_targets(self, targets: Collection[Target]) -> None:
-        """Set the active backends. Clients keep a removed backend only while there is no other."""
-        self._wanted = targets
 
     def stop_accepting(self) -> None:
         """Ignore new clients, but keep serving existing flows."""
@@ -131,7 +129,7 @@ class DatagramRelay:
         now = self._loop.time()
         for _ in range(2):  # retry once, because only a failed send reveals a dead backend
             flow = self._flows.get(key)
-            if flow is not None and self._wanted and flow.target not in self._wanted:
+            if flow is not None and self._is_replaced(flow.target):
                 self._retire_flow(key)
                 flow = None
             flow = flow or self._open_flow(key, now)

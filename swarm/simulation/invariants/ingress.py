@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Store, is_down
-from swarm.model.networks import overlay_networks_of
-from swarm.model.tasks import is_terminal
+from swarm.model.networks import ingress_ports, overlay_networks_of
+from swarm.model.scale import Scale
+from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.worker.core.network.routes import TaskRoute
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -18,11 +20,14 @@ if TYPE_CHECKING:
 _POLL_S = 0.5
 # An agent may briefly keep routing to a stopped task, because the routing update may be delayed.
 _STALE_POLLS_MAX = 4
+# In a large cluster, the update also waits for the agent's next heartbeat.
+_HEARTBEAT_POLLS = 3
 
 
 def watch_backends(cluster: Cluster) -> Generator[float]:
     """Periodically check that agents soon learn about each change of a task."""
     seen: dict[tuple[str, int, str, int, str], int] = {}
+    polls_max = _STALE_POLLS_MAX + (0 if cluster.scenario.scale == Scale() else _HEARTBEAT_POLLS)
     while True:
         yield _POLL_S
         found: dict[tuple[str, int, str, int, str], int] = {}
@@ -31,19 +36,18 @@ def watch_backends(cluster: Cluster) -> Generator[float]:
             manager = agent.served_by
             if manager is None:
                 continue
-            for service in agent.ingress.values():
-                for backend in service.backends:
-                    if not (rule := _find_broken_rule(backend, manager.store)):
-                        continue
-                    key = (name, agent.epoch, manager.name, manager.epoch, backend.task_id)
-                    found[key] = seen.get(key, 0) + 1
-                    if found[key] == _STALE_POLLS_MAX:
-                        task = f"task {short_id(backend.task_id)} of {service.service_name}"
-                        raise Violation(rule, f"{name} has old news about {task}")
+            for backend in agent.routes.backends.values():
+                if not (rule := _find_broken_rule(backend, manager.store)):
+                    continue
+                key = (name, agent.epoch, manager.name, manager.epoch, backend.task_id)
+                found[key] = seen.get(key, 0) + 1
+                if found[key] == polls_max:
+                    task = f"task {short_id(backend.task_id)}"
+                    raise Violation(rule, f"{name} has old news about {task}")
         seen = found
 
 
-def _find_broken_rule(backend: api.IngressBackend, store: Store) -> str:
+def _find_broken_rule(backend: TaskRoute, store: Store) -> str:
     """Return the rule that an agent breaks if it keeps this view of a task, or ""."""
     task, is_up = store.task(backend.task_id), not is_down(store.node(backend.node_id))
     if backend.ready:
@@ -58,20 +62,35 @@ def _find_broken_rule(backend: api.IngressBackend, store: Store) -> str:
 
 def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
     """Report a difference between the agent's ingress table and the running tasks."""
-    table = cluster.machines[name].agent.ingress
-    joined = _find_network_ids(store.tasks_of_node(name))
-    expected = {row.id: row for row in store.services() if _is_reached(row, joined, store)}
-    if table.keys() != expected.keys():
-        return f"{name} forwards to {len(table)} services, {len(expected)} are within its reach"
-    for service in expected.values():
-        listening = {
-            task.id: cluster.machine_of(task.node_id).agent.listening.get(task.id, [])
-            for task in store.tasks_of_service(service.id)
-            if _is_serving(task) and (service.ports or task.addresses)
-        }
-        found = {b.task_id: list(b.endpoints) for b in table[service.id].backends if b.ready}
-        if found != listening:
-            return f"{name} does not forward to where the tasks of {service.name} listen"
+    routes = cluster.machines[name].agent.routes
+    joined = {
+        link.network_id
+        for task in store.tasks_of_node(name)
+        if is_desired_running(task) or not is_terminal(task)
+        for link in task.addresses
+    }
+    expected = {row.id for row in store.services() if _is_reached(row, joined, store)}
+    if routes.services.keys() != expected:
+        return f"{name} knows {len(routes.services)} services, {len(expected)} are within its reach"
+    published = {row.id for row in store.services() if ingress_ports(row.ports)}
+    listening = {
+        task.id: [
+            (each.host, each.port)
+            for each in cluster.machine_of(task.node_id).agent.listening.get(task.id, [])
+        ]
+        for task in filter(_is_serving, store.tasks())
+        if task.service_id in published or any(a.network_id in joined for a in task.addresses)
+    }
+    found = {
+        task.task_id: [(each.host, each.port) for each in task.forwarders]
+        for task in routes.backends.values()
+        if task.ready
+    }
+    for task_id in sorted(found.keys() | listening.keys()):
+        if found.get(task_id) != listening.get(task_id):
+            return f"{name} does not forward to where task {short_id(task_id)} listens"
+    if ended := [task_id for task_id in routes.backends if store.task(task_id) is None]:
+        return f"{name} still knows the removed task {short_id(ended[0])}"
     return None
 
 
@@ -80,13 +99,7 @@ def _is_reached(service: api.Service, network_ids: set[str], store: Store) -> bo
     spec = store.spec(service.id, service.revision)
     assert spec is not None, "a current revision"
     is_published = any(port.publish_mode == api.PUBLISH_MODE_INGRESS for port in service.ports)
-    joined = {reference.network_id for reference in spec.task.networks}
-    joined |= _find_network_ids(store.tasks_of_service(service.id))
-    return is_published or not joined.isdisjoint(network_ids)
-
-
-def _find_network_ids(tasks: Iterable[api.Task]) -> set[str]:
-    return {link.network_id for task in tasks if not is_terminal(task) for link in task.addresses}
+    return is_published or any(each.network_id in network_ids for each in spec.task.networks)
 
 
 def _is_serving(task: api.Task | None) -> bool:

@@ -144,8 +144,9 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
     yield from _find_leftovers(routers, _list_links(cluster, with_unstarted=True), store)
     for link in links:
         yield from _walk_to_tasks(routers, link, links, store)
+    limit = cluster.scenario.scale.balanced_tasks_max
     for service in store.services():
-        yield from _walk_to_service(routers, service, links, store)
+        yield from _walk_to_service(routers, service, links, store, limit)
 
 
 def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Iterator[str]:
@@ -200,7 +201,7 @@ def _walk_to_tasks(
 
 
 def _walk_to_service(
-    routers: Routers, service: api.Service, links: list[_Link], store: Store
+    routers: Routers, service: api.Service, links: list[_Link], store: Store, limit: int
 ) -> Iterator[str]:
     """Report virtual IPs and published ports whose backends differ from the running tasks."""
     task_ids = {task.id for task in store.tasks_of_service(service.id)}
@@ -212,7 +213,8 @@ def _walk_to_service(
         for source in links:
             if source.network_id == virtual.network_id:
                 found = walk_from_task(routers, source.node_id, source.address, ip_of(virtual))
-                if sorted(each for each in found if expected or not each.fault) != expected:
+                arrived = [each for each in found if expected or not each.fault]
+                if not _is_balanced(arrived, expected, limit):
                     yield f"packets from {source} to {service.name} end as {found}"
     primaries = [link for link in backends if link.primary]
     # After a paused update, some tasks may predate the service's published port. In that case the
@@ -221,11 +223,21 @@ def _walk_to_service(
     uses_proxy = any(row is None or row.spec.encrypted for row in rows)
     expected = [] if uses_proxy else sorted(link.arrival for link in primaries)
     for port in service.ports:
-        yield from _walk_to_port(routers, service, port, expected, store)
+        yield from _walk_to_port(routers, service, port, expected, store, limit)
+
+
+def _is_balanced(found: list[Outcome], tasks: list[Outcome], limit: int) -> bool:
+    """Return True if packets reach as many different tasks as they may, and nothing else."""
+    return len(found) == len(set(found) & set(tasks)) == min(limit, len(tasks))
 
 
 def _walk_to_port(
-    routers: Routers, service: api.Service, port: api.PortConfig, tasks: list[Outcome], store: Store
+    routers: Routers,
+    service: api.Service,
+    port: api.PortConfig,
+    tasks: list[Outcome],
+    store: Store,
+    limit: int,
 ) -> Iterator[str]:
     """Yield an error for each node that routes a published port incorrectly.
 
@@ -248,5 +260,5 @@ def _walk_to_port(
                 yield f"the port of {service.name} is open at {address} on {name}"
         # If another service uses this port number on a different IP, the userspace proxy may handle
         # the port. An empty trace is then acceptable.
-        elif found != tasks and (found or not others - {LOCALHOST}):
+        elif not _is_balanced(found, tasks, limit) and (found or not others - {LOCALHOST}):
             yield f"packets to the port of {service.name} on {name} end as {found}"

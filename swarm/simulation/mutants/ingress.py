@@ -11,8 +11,8 @@ from swarm.manager.core.dispatcher.route_feeds import RouteFeeds
 from swarm.manager.core.dispatcher.routes import RouteTable
 from swarm.manager.core.dispatcher.topics import Topics
 from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.model.messages import copy_with
 from swarm.simulation.patching import Real, mutant
-from swarm.worker.core import effects as agent_effects
 from swarm.worker.core.network.state_machine import NetworkCore
 
 
@@ -65,9 +65,10 @@ def deletion_lost_on_resume(real: Real, self: Topics, now: float) -> None:
 @mutant(NetworkCore.apply_assignments)
 def ingress_added_to_old(real: Real, self: NetworkCore, assignments: Any) -> None:
     """Plant a bug in which the agent keeps stale routes when it gets a full routing table."""
-    real(self, assignments)
-    if assignments.complete and isinstance(self._out[-1], agent_effects.UpdateIngress):
-        self._out[-1] = agent_effects.UpdateIngress(False, self._out[-1].services)
+    partial = copy_with(assignments)
+    partial.routes.complete = False
+    real(self, partial)
+    self._sync.trust_plan()
 
 
 @mutant(Topics.changes_since)

@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Set
+from dataclasses import replace
 from itertools import count
 
 from swarm import api
 from swarm.manager.core.allocator import addresses, subnets
-from swarm.manager.core.dispatcher.subscriptions import Subscriptions
+from swarm.manager.core.dispatcher.topics import EVERYONE, Topics
 from swarm.manager.core.store import View, address_index
 from swarm.manager.core.validate import networks
-from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.patching import Real, mutant, stub
 from swarm.worker.core import events
@@ -19,11 +19,10 @@ from swarm.worker.core.network import facts, rules
 from swarm.worker.core.network.facts import Element, Fact, Step
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.router_sync import RouterSync
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.core.network.topology import Topology
 
-# With this planted bug, agents get a network's initial list of services but no updates.
-stub("network-changes-unsent", Subscriptions.mark_changed, returns=())
 # This planted bug never retries a router change that the kernel rejected.
 stub("failed-step-not-retried", RouterSync._schedule_retry, returns=[])
 # This planted bug doesn't recompute a service's routes when a node, network or task changes.
@@ -34,6 +33,12 @@ stub("pool-ignores-routes", subnets._parse_routes, returns=[])
 stub("subnet-hides-route", networks._check_routes, returns=None)
 # With this planted bug, the router takes the traffic of a port that the machine uses.
 stub("machine-port-taken", Plan.set_machine_ports, returns=None)
+
+
+@mutant(Topics.changes_since)
+def network_changes_unsent(real: Real, self: Topics, topic: str, version: int) -> object:
+    """Plant a bug in which agents get a network's initial list of services but no updates."""
+    return real(self, topic, version) if topic == EVERYONE else ()
 
 
 @mutant(address_index.holds_addresses)
@@ -110,12 +115,10 @@ def build_link_removed(real: Real, self: NetworkCore, assignments: api.Assignmen
         self.plan.remove_task(build_id)
 
 
-@mutant(Plan.apply_assignments)
-def removed_node_kept(real: Real, self: Plan, assignments: api.Assignments) -> None:
+@mutant(Plan.apply_changes)
+def removed_node_kept(real: Real, self: Plan, changes: RouteChanges) -> None:
     """Plant a bug that keeps the routes to a node after it is removed from the cluster."""
-    kept = copy_with(assignments)
-    kept.ClearField("removed_node_ids")
-    real(self, kept)
+    real(self, replace(changes, nodes={key: row for key, row in changes.nodes.items() if row}))
 
 
 @mutant(Topology.choose_device)

@@ -14,6 +14,7 @@ from swarm.worker.core.events import Row
 from swarm.worker.core.network.facts import Step
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.runtime.port import Endpoint, Port, TaskNetwork, TaskRun
 
 
@@ -173,11 +174,10 @@ class ClosePorts:
 
 
 @dataclass(frozen=True, slots=True)
-class UpdateIngress:
-    """Update the routing table of published ports. If `complete` is True, replace the table."""
+class UpdateRoutes:
+    """Pass changed rows of the routing table to the DNS server and the proxy."""
 
-    complete: bool
-    services: Sequence[api.IngressService]
+    changes: RouteChanges
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,14 +185,6 @@ class ReservePorts:
     """Keep these ports for the programs that used them when the agent last ran."""
 
     ports: Sequence[Published]
-
-
-@dataclass(frozen=True, slots=True)
-class UpdateTopology:
-    """Send the current list of networks and nodes to the DNS server and the proxy."""
-
-    networks: Sequence[api.Network]
-    nodes: Sequence[api.PeerNode]
 
 
 @dataclass(frozen=True, slots=True)
@@ -373,15 +365,7 @@ TaskEffect = Prepare | CancelPrepare | Start | Wait | WatchHealth | Stop | Remov
 
 RouterEffect = ReadRouter | ChangeRouter | ForgetConnections | WatchPeers | WaitUntilQuiet
 
-NetworkEffect = (
-    OpenPorts
-    | ClosePorts
-    | ReservePorts
-    | UpdateIngress
-    | UpdateTopology
-    | SetLocalTask
-    | RouterEffect
-)
+NetworkEffect = OpenPorts | ClosePorts | ReservePorts | UpdateRoutes | SetLocalTask | RouterEffect
 
 Effect = (
     Save

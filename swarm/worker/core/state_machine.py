@@ -76,7 +76,7 @@ class AgentCore:
         self._session = Session(rng, self._config.session, Outbox())
         self._journal = Journal()
         self._volumes = Volumes(self._journal)
-        self._network = NetworkCore(node_id, self._journal)
+        self._network = NetworkCore(node_id, self._journal, self._config.scale)
         self._dependencies = Dependencies()
         self._subscriptions = Subscriptions()
         self._attachments = Attachments()
@@ -592,7 +592,7 @@ class AgentCore:
             self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
         self._out += self._steps.assign(api.VolumeSteps())
-        self._out.append(effects.UpdateIngress(True, []))
+        self._network.withdraw_services()
 
     def _finish_stop_all(self) -> None:
         if not self._stopping_all or self._all_stopped or self._tasks or self._found is None:

@@ -16,16 +16,17 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from operator import methodcaller
 from pathlib import Path
 
-from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.sockets.listener import BACKLOG, enlarge_receive_buffer
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.network.names import Asker
+from swarm.worker.core.network.routes import RouteChanges, RouteRows
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES
 from swarm.worker.runtime.monitor.identity import start_time
@@ -54,27 +55,16 @@ class DnsProcess:
         self._marker = marker
         self._pid_file = names.dns_pid_file
         self._namespace_prefix = NAMESPACES / names.task_namespace_prefix
-        self._networks: list[api.Network] = []
-        self._services_by_id: dict[str, api.IngressService] = {}
+        self._routes = RouteRows()
         self._change_by_task: dict[str, methodcaller] = {}
         self._writer: asyncio.StreamWriter | None = None
         self._has_tried = asyncio.Event()
         self._supervising: asyncio.Task[None] | None = None
 
-    def set_networks(self, networks: Iterable[api.Network]) -> None:
-        old, self._networks = self._networks, list(networks)
-        if old != self._networks:
-            self._send_changes(methodcaller("set_networks", self._networks))
-
-    def update_services(self, services: Sequence[api.IngressService], *, complete: bool) -> None:
-        if complete:
-            self._services_by_id.clear()
-        for service in services:
-            if service.networks:
-                self._services_by_id[service.service_id] = service
-            else:
-                self._services_by_id.pop(service.service_id, None)
-        self._send_changes(methodcaller("update_services", list(services), complete=complete))
+    def apply_changes(self, changes: RouteChanges) -> None:
+        if changes := replace(changes, nodes={}):
+            self._routes.apply_changes(changes)
+            self._send_changes(methodcaller("apply_changes", changes))
 
     def set_asker(self, asker: Asker) -> None:
         change = methodcaller("set_asker", asker)
@@ -151,9 +141,7 @@ class DnsProcess:
         writer.transport.set_write_buffer_limits(0)
         self._writer = writer
         self._send_changes(
-            methodcaller("set_networks", self._networks),
-            methodcaller("update_services", [*self._services_by_id.values()], complete=True),
-            *self._change_by_task.values(),
+            methodcaller("apply_changes", self._routes.copy_rows()), *self._change_by_task.values()
         )
         await _drain(writer)
         if previous := _read_server(self._pid_file):

@@ -71,12 +71,12 @@ class Doctor:
 
     def _find_lost_links(self, wrong: Set[Fact]) -> Iterator[api.NetworkFault]:
         topology = self._plan.topology
-        for service in topology.services.values():
+        for service_id, service in topology.services.items():
             if any(
                 Port(facts.link_device(task.task_id, link.network_id)) in wrong
-                for task in service.backends
-                if task.ready and task.node_id == topology.node_id
-                for link in task.addresses
+                for task in topology.ready_by_service.list_tasks(service_id)
+                if task.node_id == topology.node_id
+                for link in task.list_links(topology.networks)
             ):
                 yield api.NetworkFault(
                     problem=f"A task of {service.service_name} has lost its network interface. "

@@ -1,19 +1,22 @@
 """The routing table that maps published ports to tasks.
 
-Backends are chosen round-robin. An unreachable backend is tried last for a few seconds, so a dead
-node delays only a few connections. This module does no I/O.
+Each port has a limited number of backends, which are chosen round-robin. An unreachable backend is
+tried last for a few seconds, so a dead node delays only a few connections. This module does no I/O.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks import primary_ip_of
+from swarm.model.networks import has_networks
+from swarm.model.scale import Scale
 from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.routes import Forwarder, RouteChanges, RouteRows, TaskRoute
+from swarm.worker.core.network.subsets import TaskIndex, take_first_tasks
 
 SUSPECT_S = 3.0
 
@@ -30,9 +33,10 @@ class Paths:
     """The routing information that the proxy needs to reach tasks on overlay networks."""
 
     router: RouterLocation | None = None
-    # A node without a router reaches remote tasks through the published ports of these hosts.
-    host_by_node_id: Mapping[str, str] = field(default_factory=dict[str, str])
     silent_node_numbers: frozenset[int] = frozenset()
+    node_id: str = ""
+    # True if the other nodes run on the same machine, so that their loopback addresses work here.
+    shares_loopback: bool = False
 
 
 class Via(Enum):
@@ -57,58 +61,67 @@ class Backend(NamedTuple):
 @dataclass(slots=True)
 class _Route:
     service_id: str
-    backends: tuple[Backend, ...]
+    port: api.PortConfig
     turn: int = 0
 
 
-@dataclass(slots=True)
 class IngressTable:
-    paths: Paths = field(default_factory=Paths)
-    _routes: dict[Published, _Route] = field(default_factory=dict[Published, _Route])
-    _ports_of: dict[str, list[Published]] = field(default_factory=dict[str, list[Published]])
-    _suspects: dict[Backend, float] = field(default_factory=dict[Backend, float])
+    """A change only updates indexes. A port's backends are chosen when its next client arrives."""
 
-    def update(self, services: Sequence[api.IngressService]) -> set[Published]:
-        """Replace the routes of these services and return the affected ports.
+    def __init__(self) -> None:
+        self._paths = Paths()
+        self._rows = RouteRows()
+        self._ready_by_service = TaskIndex(lambda task: [task.service_id] if task.ready else [])
+        self._routes: dict[Published, _Route] = {}
+        self._cached_backends: dict[Published, Sequence[Backend]] = {}
+        self._suspects: dict[Backend, float] = {}
 
-        A removed service is passed without ports. Updates are incremental, because every node
-        receives every change to thousands of services.
-        """
+    def set_paths(self, paths: Paths) -> None:
+        self._paths = paths
+        self._cached_backends.clear()
+
+    def apply_changes(self, changes: RouteChanges) -> set[Published]:
+        """Update the table, and return the old and new ports of the changed services."""
         before: dict[Published, _Route] = {}
-        for service in services:
-            for published in self._ports_of.pop(service.service_id, ()):
+        for old in filter(None, map(self._rows.services.get, changes.services)):
+            for published in map(Published.of, old.ports):
                 # Another service may have taken over the port.
-                route = self._routes.get(published)
-                if route is not None and route.service_id == service.service_id:
+                if self.service_id(published) == old.service_id:
                     before[published] = self._routes.pop(published)
         touched = set(before)
-        for service in services:
+        for service in filter(None, changes.services.values()):
             for port in service.ports:
                 published = Published.of(port)
                 last = self._routes.get(published) or before.get(published)
-                self._routes[published] = _Route(
-                    service.service_id,
-                    tuple(self._iter_backends(service, port)),
-                    last.turn if last is not None else 0,
-                )
-                self._ports_of.setdefault(service.service_id, []).append(published)
+                self._routes[published] = _Route(service.service_id, port, last.turn if last else 0)
                 touched.add(published)
+        for task_id, task in changes.backends.items():
+            self._ready_by_service.replace_task(self._rows.backends.get(task_id), task)
+        self._rows.apply_changes(changes)
+        self._cached_backends.clear()
         return touched
 
     def service_id(self, published: Published) -> str:
         route = self._routes.get(published)
         return route.service_id if route is not None else ""
 
-    def backends(self, published: Published) -> tuple[Backend, ...]:
-        route = self._routes.get(published)
-        return route.backends if route is not None else ()
+    def is_replaced(self, published: Published, backend: Backend) -> bool:
+        """Return True if a backend no longer serves the port, and another one does.
+
+        A task that has only made room for another one keeps its clients.
+        """
+        backends = self._list_backends(published)
+        if not backends or backend in backends:
+            return False
+        task, route = self._rows.backends.get(backend.task_id), self._routes[published]
+        return not (task and task.ready and self._find_backend(task, route) == backend)
 
     def candidates(self, published: Published, now: float) -> Iterator[Backend]:
         """Yield the backends to try in round-robin order, with recently failed ones last."""
-        route = self._routes.get(published)
-        if route is None or not route.backends:
+        backends = self._list_backends(published)
+        if not backends:
             return
-        backends = route.backends
+        route = self._routes[published]
         route.turn = (route.turn + 1) % len(backends)
         suspects: list[Backend] = []
         for step in range(len(backends)):
@@ -130,7 +143,7 @@ class IngressTable:
             self._suspects.pop(backend, None)
 
     def _is_suspect(self, backend: Backend, now: float) -> bool:
-        if backend.node_number in self.paths.silent_node_numbers:
+        if self._is_silent(backend):
             return True
         if not self._suspects:
             return False
@@ -140,28 +153,56 @@ class IngressTable:
             return False
         return until is not None
 
-    def _iter_backends(
-        self, service: api.IngressService, port: api.PortConfig
-    ) -> Iterator[Backend]:
-        for task in service.backends:
-            if way := self._find_way(task, port):
-                yield Backend(task.task_id, task.node_number, port.target_port, *way)
+    def _is_silent(self, backend: Backend) -> bool:
+        return backend.node_number in self._paths.silent_node_numbers
 
-    def _find_way(
-        self, task: api.IngressBackend, port: api.PortConfig
-    ) -> tuple[Via, str, int] | None:
-        """Return how to reach a task's port, or None if the task is unreachable or not ready."""
-        # Only a task that is ready has endpoints.
-        for endpoint in task.endpoints:
-            if endpoint.target_port == port.target_port and endpoint.protocol == port.protocol:
-                return Via.FORWARDER, endpoint.host, endpoint.port
-        address = primary_ip_of(task.addresses)
-        if not task.ready or not address:
+    def _list_backends(self, published: Published) -> Sequence[Backend]:
+        if published not in self._cached_backends and (route := self._routes.get(published)):
+            tasks = self._ready_by_service.list_tasks(route.service_id)
+            reachable = filter(None, (self._find_backend(task, route) for task in tasks))
+            limit = Scale().balanced_tasks_max
+            answering, silent = take_first_tasks(reachable, self._is_silent, limit)
+            self._cached_backends[published] = answering + silent
+        return self._cached_backends.get(published, ())
+
+    def _find_backend(self, task: TaskRoute, route: _Route) -> Backend | None:
+        way = self._find_way(task, route)
+        return way and Backend(task.task_id, task.node_number, route.port.target_port, *way)
+
+    def _find_way(self, task: TaskRoute, route: _Route) -> tuple[Via, str, int] | None:
+        """Return how to reach a task's port, or None if the task is unreachable."""
+        port = route.port
+        for each in task.forwarders:
+            is_for_port = each.target_port == port.target_port and each.protocol == port.protocol
+            if is_for_port and not self._is_on_foreign_loopback(task, each):
+                return Via.FORWARDER, each.host, each.port
+        primary = next(
+            (link for link in task.list_links(self._rows.networks) if link.primary), None
+        )
+        if primary is None:
             return None
-        if self.paths.router is not None:
-            return Via.ROUTER, address, port.target_port
-        host = self.paths.host_by_node_id.get(task.node_id)
+        if self._paths.router is not None:
+            return Via.ROUTER, primary.ip, port.target_port
+        host = self._find_router_host(task.node_id)
+        # To prevent loops, only nodes without a router forward to other nodes' published ports.
+        if not host or self._find_router_host(self._paths.node_id):
+            return None
         # If the port is published on a different IP, it can't be reached at the node's address.
-        if not host or port.host_ip not in ("", host):
-            return None
-        return Via.PUBLISHED_PORT, host, port.published_port
+        return (
+            (Via.PUBLISHED_PORT, host, port.published_port) if port.host_ip in ("", host) else None
+        )
+
+    def _is_on_foreign_loopback(self, task: TaskRoute, forwarder: Forwarder) -> bool:
+        """Return True for another machine's loopback, which serves ports with a specific IP."""
+        is_foreign = task.node_id != self._paths.node_id and not self._paths.shares_loopback
+        ports = self._rows.services[task.service_id].ports
+        return is_foreign and is_loopback(forwarder.host) and any(port.host_ip for port in ports)
+
+    def _find_router_host(self, node_id: str) -> str:
+        """Return the address of a node that has a router, or "" for any other node."""
+        node = self._rows.nodes.get(node_id)
+        return node.data_path.address if node and has_networks(node.data_path) else ""
+
+
+def is_loopback(host: str) -> bool:
+    return host.startswith("127.") or host == "::1"

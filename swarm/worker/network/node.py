@@ -96,14 +96,10 @@ class NodeNetwork:
                 self._background.spawn(self._close_ports(effect))
             case effects.ReservePorts(ports):
                 self._ports.restore_reservations(ports)
-            case effects.UpdateIngress(complete, services):
-                self._ports.update_services(services, complete=complete)
+            case effects.UpdateRoutes(changes):
+                self._ports.update_routes(changes)
                 if self._names is not None:
-                    self._names.update_services(services, complete=complete)
-            case effects.UpdateTopology(networks, nodes):
-                self._ports.update_nodes(nodes)
-                if self._names is not None:
-                    self._names.set_networks(networks)
+                    self._names.apply_changes(changes)
             case effects.SetLocalTask(asker):
                 assert self._names is not None
                 self._names.set_asker(asker)

@@ -21,13 +21,13 @@ from swarm import api
 from swarm.host.sockets.datagrams import bind_datagrams
 from swarm.host.sockets.listener import bind
 from swarm.model.limits import PORT_FAULTS_MAX
-from swarm.model.messages import copy_with
-from swarm.model.networks import LOCALHOST, has_networks
+from swarm.model.networks import LOCALHOST
 from swarm.worker.core.effects import ClosePorts, TaskPort
 from swarm.worker.core.network.reservations import Published, Reservations
+from swarm.worker.core.network.routes import RouteChanges, RouteRows
 from swarm.worker.core.network.topology import is_routable
 from swarm.worker.core.run import protocol_number
-from swarm.worker.network.ingress import Paths, RouterLocation
+from swarm.worker.network.ingress import Paths, RouterLocation, is_loopback
 from swarm.worker.network.localhost import LocalhostLock, add_localhost_ports
 from swarm.worker.network.port_holder import holder_of
 from swarm.worker.network.proxy_commands import (
@@ -77,7 +77,6 @@ class NodePorts:
         localhost_lock: str = "",
         report_reserved: Callable[[_Ports, _Ports], None] = lambda _ports, _unrouted: None,
     ) -> None:
-        self._node_id = node_id
         self._listen_host = listen_host
         self._advertise_host = advertise_host
         self._warn = warn
@@ -92,8 +91,10 @@ class NodePorts:
         # Port numbers whose sockets the agent has closed. The proxy process has its own copy of
         # each socket, which may still be open.
         self._closed_ports: set[int] = set()
-        self._paths = Paths()
-        self._services_by_id: dict[str, api.IngressService] = {}
+        shares_loopback = self._adds_localhost or is_loopback(advertise_host)
+        self._paths = Paths(node_id=node_id, shares_loopback=shares_loopback)
+        # This is the proxy's table. It has only the services that publish ports.
+        self._routes = RouteRows()
         self._service_id_by_port: dict[Published, str] = {}
         self._socket_by_port: dict[Published, socket.socket] = {}
         self._retry_by_port: dict[Published, asyncio.Task[None]] = {}
@@ -110,36 +111,26 @@ class NodePorts:
         """Keep these ports for the machine's programs, which may not have started yet."""
         self._reservations.restore_ports(ports, time.monotonic())
 
-    def update_nodes(self, nodes: Iterable[api.PeerNode]) -> None:
-        """Update the peer nodes to which the proxy forwards traffic if this node has no router."""
-        hosts = {n.node_id: n.data_path.address for n in nodes if has_networks(n.data_path)}
-        # To prevent loops, only nodes without a router forward to other nodes' published ports.
-        is_needed = self._paths.router is None and self._node_id not in hosts
-        self._set_paths(replace(self._paths, host_by_node_id=hosts if is_needed else {}))
-
     def set_silent_nodes(self, numbers: Iterable[int]) -> None:
         """Tell the proxy which nodes aren't responding to pings, so it tries their tasks last."""
-        self._paths = replace(self._paths, silent_node_numbers=frozenset(numbers))
-        self._send_command(SetRoutes(self._paths))
+        self._set_paths(replace(self._paths, silent_node_numbers=frozenset(numbers)))
 
-    def update_services(self, services: Iterable[api.IngressService], *, complete: bool) -> None:
-        """Update the given services' published ports. If `complete`, drop all other services."""
-        changed = self._list_changes(map(self._adapt_service, services), complete=complete)
-        if not changed:
-            return
-        touched = {port for service in changed for port in self._store_service(service)}
-        self._send_command(SetRoutes(self._paths, changed))
-        # If open files run short, ports on every address come before their copies on localhost.
-        for published in sorted(touched, key=lambda port: (port.host, port.port)):
-            if published not in self._service_id_by_port:
-                self._release_port(published)
-                self._end_reservation(published)
-            elif published not in self._socket_by_port and published not in self._retry_by_port:
-                self._open_port(published)
-        if not touched.isdisjoint(self._reason_by_failed_port):
-            # Resend the bind errors, because a failed port may now belong to a different service.
-            self._send_faults()
-        self._reconcile_proxy()
+    def update_routes(self, changes: RouteChanges) -> None:
+        """Pass changed routes on to the proxy, and open or close the services' ports."""
+        services = {
+            service_id: self._adapt_service(service)
+            for service_id, service in changes.services.items()
+            if (service and service.ports) or service_id in self._routes.services
+        }
+        touched = {port for key, row in services.items() for port in self._assign_ports(key, row)}
+        # A proxy with a router connects to tasks directly, so it needs no nodes.
+        if self._paths.router is not None:
+            changes = replace(changes, nodes={})
+        if changes := replace(changes, services=services):
+            self._routes.apply_changes(changes)
+            self._send_command(SetRoutes(self._paths, changes))
+        if touched:
+            self._reconcile_ports(touched)
 
     async def open_task(self, task_id: str, ports: Sequence[TaskPort]) -> list[api.PortEndpoint]:
         """Listen on all of a task's ports, and return the endpoints for other nodes' proxies.
@@ -206,52 +197,37 @@ class NodePorts:
     def _set_paths(self, paths: Paths) -> None:
         if paths != self._paths:
             self._paths = paths
-            self._send_command(SetRoutes(paths, list(self._services_by_id.values())))
+            self._send_command(SetRoutes(paths, RouteChanges()))
 
-    def _adapt_service(self, service: api.IngressService) -> api.IngressService:
-        """Return the service with the ports and backends that this node's proxy should use."""
-        if self._adds_localhost and service.ports:
-            return add_localhost_ports(service)
-        if _is_loopback(self._advertise_host) or not any(port.host_ip for port in service.ports):
-            return service
-        # If a port is published on a specific IP, its task endpoints are on loopback. Drop the
-        # loopback endpoints of other nodes, because they are unreachable from this machine.
-        adapted = copy_with(service)
-        for backend in adapted.backends:
-            if backend.node_id != self._node_id:
-                reachable = [each for each in backend.endpoints if not _is_loopback(each.host)]
-                del backend.endpoints[:]
-                backend.endpoints.extend(reachable)
-        return adapted
+    def _adapt_service(self, service: api.IngressService | None) -> api.IngressService | None:
+        """Return the service with the ports that this node serves, or None if it has no ports."""
+        if service is None or not service.ports:
+            return None
+        return add_localhost_ports(service) if self._adds_localhost else service
 
-    def _list_changes(
-        self, services: Iterable[api.IngressService], *, complete: bool
-    ) -> list[api.IngressService]:
-        """Return the services that have changed.
-
-        Removed services are included, but with no ports.
-
-        Managers resend every service when the agent reconnects. With 100,000 tasks, reapplying
-        every service would stall the proxy for a second.
-        """
-        known = self._services_by_id
-        entries = {key: api.IngressService(service_id=key) for key in known} if complete else {}
-        entries |= {service.service_id: service for service in services}
-        return [
-            new for key, new in entries.items() if known.get(key) != (new if new.ports else None)
-        ]
-
-    def _store_service(self, service: api.IngressService) -> list[Published]:
-        """Store a service and return both its previous and its current published ports."""
-        old_ports = _list_ports(self._services_by_id.pop(service.service_id, api.IngressService()))
+    def _assign_ports(self, service_id: str, service: api.IngressService | None) -> list[Published]:
+        """Record which ports belong to a service, and return its previous and its current ones."""
+        old_ports = _list_ports(self._routes.services.get(service_id))
         for published in old_ports:
             # Another service may have taken over the port.
-            if self._service_id_by_port.get(published) == service.service_id:
+            if self._service_id_by_port.get(published) == service_id:
                 del self._service_id_by_port[published]
-        if new_ports := _list_ports(service):
-            self._services_by_id[service.service_id] = service
-            self._service_id_by_port |= dict.fromkeys(new_ports, service.service_id)
+        new_ports = _list_ports(service)
+        self._service_id_by_port |= dict.fromkeys(new_ports, service_id)
         return old_ports + new_ports
+
+    def _reconcile_ports(self, touched: set[Published]) -> None:
+        # If open files run short, ports on every address come before their copies on localhost.
+        for published in sorted(touched, key=lambda port: (port.host, port.port)):
+            if published not in self._service_id_by_port:
+                self._release_port(published)
+                self._end_reservation(published)
+            elif published not in self._socket_by_port and published not in self._retry_by_port:
+                self._open_port(published)
+        if not touched.isdisjoint(self._reason_by_failed_port):
+            # Resend the bind errors, because a failed port may now belong to a different service.
+            self._send_faults()
+        self._reconcile_proxy()
 
     def _bind_port(self, published: Published) -> socket.socket:
         host = published.host or self._listen_host
@@ -434,7 +410,7 @@ class NodePorts:
         self._set_fault(published, reason)
 
     def _name_service(self, published: Published) -> str:
-        return self._services_by_id[self._service_id_by_port[published]].service_name
+        return self._routes.services[self._service_id_by_port[published]].service_name
 
     def _set_fault(self, published: Published, reason: str) -> None:
         """Record why a port can't be bound, or clear the record if `reason` is empty."""
@@ -467,14 +443,14 @@ class NodePorts:
         """Start the proxy if any ports are published. Otherwise, schedule its shutdown."""
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        if not self._services_by_id and not self._sockets_by_task:
+        if not self._routes.services and not self._sockets_by_task:
             self._idle_timer = asyncio.get_running_loop().call_later(IDLE_EXIT_S, self._stop_proxy)
         elif self._proxy is None:
             self._start_proxy()
 
     def _start_proxy(self) -> None:
         self._proxy = ProxyProcess(self._restart_proxy)
-        self._send_command(SetRoutes(self._paths, list(self._services_by_id.values())))
+        self._send_command(SetRoutes(self._paths, self._routes.copy_rows()))
         for task_id, bound in self._sockets_by_task.items():
             for port, sock in bound:
                 self._send_command(ServeTask(task_id, port), sock)
@@ -495,17 +471,13 @@ class NodePorts:
             self._proxy = None
 
 
-def _list_ports(service: api.IngressService) -> list[Published]:
-    return [Published.of(port) for port in service.ports]
+def _list_ports(service: api.IngressService | None) -> list[Published]:
+    return [Published.of(port) for port in service.ports] if service else []
 
 
 def _name_host_port(port: TaskPort) -> Published:
     """Return the port on the machine for a task's port. Its number is 0 if any will do."""
     return Published(protocol_number(port.port), port.host_port or 0, port.host_ip)
-
-
-def _is_loopback(host: str) -> bool:
-    return host.startswith("127.") or host == "::1"
 
 
 async def _find_holder(published: Published) -> str:

@@ -12,14 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Sequence
 
-from swarm import api
 from swarm.host.background import Background
 from swarm.host.sockets.datagrams import DatagramRelay
 from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import reset
 from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.network.dialer import Dialer
 from swarm.worker.network.ingress import Backend, IngressTable, Paths, Via
 from swarm.worker.network.task_ports import TaskPorts, connect_to_forwarder
@@ -43,17 +42,15 @@ class IngressProxy:
         self._service_id_by_port: dict[Published, str] = {}
         self._serving = Background()
 
-    def update_routes(self, paths: Paths, services: Sequence[api.IngressService]) -> None:
-        self._table.paths = paths
-        for published in self._table.update(services):
-            listener = self._listeners.get(published)
-            if isinstance(listener, DatagramRelay):
-                listener.set_targets(self._table.backends(published))
-                service_id = self._table.service_id(published)
-                if self._service_id_by_port[published] != service_id:
-                    # The UDP port now belongs to another service, so close the old service's flows.
-                    listener.close_flows()
-                    self._service_id_by_port[published] = service_id
+    def update_routes(self, paths: Paths, changes: RouteChanges) -> None:
+        self._table.set_paths(paths)
+        for published in self._table.apply_changes(changes):
+            listener, service_id = self._listeners.get(published), self._table.service_id(published)
+            is_taken_over = self._service_id_by_port.get(published) != service_id
+            if isinstance(listener, DatagramRelay) and is_taken_over:
+                # The UDP port now belongs to another service, so close the old service's flows.
+                listener.close_flows()
+                self._service_id_by_port[published] = service_id
 
     def serve_port(self, published: Published, sock: socket.socket) -> None:
         def on_accept(client: socket.socket) -> None:
@@ -66,6 +63,7 @@ class IngressProxy:
                 lambda now: next(self._table.candidates(published, now), None),
                 self._table.failed,
                 self._create_udp_socket,
+                lambda backend: self._table.is_replaced(published, backend),
             )
         else:
             self._listeners[published] = Listener(sock, on_accept)

@@ -5,13 +5,12 @@ from __future__ import annotations
 import pickle
 import socket
 import struct
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from swarm import api
 from swarm.worker.core.effects import ClosePorts, TaskPort
 from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.network.ingress import Paths
 
 _LENGTH = struct.Struct("!I")
@@ -19,10 +18,10 @@ _LENGTH = struct.Struct("!I")
 
 @dataclass(frozen=True, slots=True)
 class SetRoutes:
-    """Update the proxy's backends for the given services. A service without ports is removed."""
+    """Update the proxy's routing table, and how it reaches tasks."""
 
     paths: Paths
-    services: Sequence[api.IngressService] = ()
+    changes: RouteChanges
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,9 +42,9 @@ class Proxy:
 
     async def perform_command(self, command: Command, sock: socket.socket | None) -> None:
         match command:
-            case SetRoutes(paths, services):
+            case SetRoutes(paths, changes):
                 self._dialer.router = paths.router
-                self.ingress.update_routes(paths, services)
+                self.ingress.update_routes(paths, changes)
             case ServePort(published):
                 assert sock is not None
                 self.ingress.serve_port(published, sock)

@@ -17,6 +17,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 )
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects, events
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database
 from swarm.worker.images.node import NodeImages
@@ -81,8 +82,8 @@ async def test_effects_after_a_failing_effect_still_run(
     def fail(*_: object) -> None:
         raise KeyError("web")
 
-    monkeypatch.setattr(NodePorts, "update_services", fail)
-    core = Core(effects.UpdateIngress(True, []), effects.Save(1, [], []))
+    monkeypatch.setattr(NodePorts, "update_routes", fail)
+    core = Core(effects.UpdateRoutes(RouteChanges()), effects.Save(1, [], []))
     agent = an_agent(core, tmp_path, FakeRuntime())
     agent.deliver(events.Wake())
     assert await core.heard.get() == events.Wake()

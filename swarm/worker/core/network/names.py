@@ -12,10 +12,11 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.containers import compose_container_name, resolves_to_itself
-from swarm.model.messages import copy_with
 from swarm.model.networks import ip_of, split_link
 from swarm.model.stacks import project_of
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
+from swarm.worker.core.network.routes import Link, RouteChanges, RouteRows, TaskRoute
+from swarm.worker.core.network.subsets import TaskIndex
 
 REVERSE_DOMAIN = ".in-addr.arpa"
 _OWN_SERVER_ADDRESSES = (DNS_ADDRESS, DOCKER_DNS_ADDRESS)
@@ -86,38 +87,33 @@ class _Record(NamedTuple):
 
 
 class NameTable:
-    """The DNS records for services and tasks, updated incrementally as services change."""
+    """Resolves the names of services and tasks.
+
+    A change only updates indexes. Records are built from them when a task asks for a name.
+    """
 
     def __init__(self) -> None:
-        self._networks_by_id: dict[str, api.Network] = {}
-        self._services_by_id: dict[str, api.IngressService] = {}
-        # Several services can share a DNS alias, so a name's records are keyed by service ID.
-        self._records: dict[_Key, dict[str, _Record]] = {}
+        self._routes = RouteRows()
+        # Several services can share a DNS alias.
+        self._service_ids_by_name: dict[_Key, set[str]] = {}
+        self._tasks_by_service = TaskIndex(lambda task: [task.service_id])
+        self._tasks_by_name = TaskIndex(_list_index_names)
+        # The records that were asked for since the last change.
+        self._cached_records: dict[_Key, list[_Record]] = {}
         self._asker_by_address: dict[str, Asker] = {}
         self._asker_by_task: dict[str, Asker] = {}
         # The names that a task's stack has lost while the task ran. No other stack gets them, so
         # that the last requests of a stack that is being removed don't go to a foreign database.
         self._lost_names_by_task: dict[str, set[_Key]] = {}
 
-    def set_networks(self, networks: Iterable[api.Network]) -> None:
-        self._networks_by_id = {network.id: network for network in networks}
-
-    def update_services(self, services: Iterable[api.IngressService], *, complete: bool) -> None:
-        """Update the given services' DNS records. If `complete`, drop all other services."""
-        entries: dict[str, api.IngressService | None] = {}
-        if complete:
-            entries = dict.fromkeys(self._services_by_id)
-        entries |= {each.service_id: each if each.networks else None for each in services}
-        for service_id, service in entries.items():
-            old = self._services_by_id.get(service_id)
-            if old == service:
-                continue
-            if old is not None:
-                self._remove_service(old)
-                if old.stack and (service is None or service.networks != old.networks):
-                    self._record_lost_names(old)
-            if service is not None:
-                self._add_service(service)
+    def apply_changes(self, changes: RouteChanges) -> None:
+        for service_id, service in changes.services.items():
+            self._replace_service(self._routes.services.get(service_id), service)
+        for task_id, task in changes.backends.items():
+            for index in (self._tasks_by_service, self._tasks_by_name):
+                index.replace_task(self._routes.backends.get(task_id), task)
+        self._routes.apply_changes(changes)
+        self._cached_records.clear()
 
     def set_asker(self, asker: Asker) -> None:
         """Register a local task as a DNS client, or unregister it if it has no addresses."""
@@ -154,7 +150,7 @@ class NameTable:
         for key in keys:
             if own := asker.own_address_by_name.get(key):
                 # Programs such as Elasticsearch find their peers under a name that they all share.
-                tasks = self._records.get((key[0], f"tasks.{key[1]}"), {}).values()
+                tasks = self._find_records((key[0], f"tasks.{key[1]}"))
                 peers = (each for each in tasks if each.service.stack == asker.stack)
                 return list(dict.fromkeys([own, *_merge_values(asker, peers)]))
         return self._choose_values(asker, keys)
@@ -173,7 +169,7 @@ class NameTable:
         found = [
             (key[0], record)
             for key in dict.fromkeys(keys)
-            for record in self._records.get(key, {}).values()
+            for record in self._find_records(key)
             if record.service.stack == asker.stack
             or not (
                 is_reserved or _is_private(key[1], record) or self._is_outranked_twin(asker, record)
@@ -184,7 +180,7 @@ class NameTable:
 
         def rank(network_id: str, record: _Record) -> tuple[int, int, int, bool, bool]:
             distance, age = _rank_stack(asker, record)
-            is_clear = not self._networks_by_id[network_id].spec.encrypted
+            is_clear = not self._routes.networks[network_id].spec.encrypted
             return distance, record.kind, age, is_clear, not record.is_primary
 
         best_network_id, best = min(found, key=lambda pair: rank(*pair))
@@ -209,49 +205,72 @@ class NameTable:
         twins = (
             other
             for link in asker.addresses
-            for other in self._records.get((link.network_id, name), {}).values()
+            for other in self._find_records((link.network_id, name))
         )
         best = min(twins, key=lambda other: _rank_stack(asker, other), default=record)
         return best.service.stack != record.service.stack
 
-    def _record_lost_names(self, service: api.IngressService) -> None:
-        without_tasks = copy_with(service)
-        without_tasks.ClearField("backends")
-        names = _build_records(without_tasks)
-        for asker in self._asker_by_task.values():
-            if asker.stack == service.stack:
-                self._lost_names_by_task.setdefault(asker.task_id, set()).update(names)
-
     def _list_networks(self, asker: Asker) -> list[api.Network]:
-        known = self._networks_by_id
+        known = self._routes.networks
         return [known[each.network_id] for each in asker.addresses if each.network_id in known]
 
-    def _add_service(self, service: api.IngressService) -> None:
-        self._services_by_id[service.service_id] = service
-        for key, record in _build_records(service).items():
-            self._records.setdefault(key, {})[service.service_id] = record
+    def _replace_service(
+        self, old: api.IngressService | None, new: api.IngressService | None
+    ) -> None:
+        if old is not None:
+            keys = _list_service_keys(old)
+            for key in keys:
+                self._service_ids_by_name[key].remove(old.service_id)
+                if not self._service_ids_by_name[key]:
+                    del self._service_ids_by_name[key]
+            if old.stack and (new is None or new.networks != old.networks):
+                self._record_lost_names(old.stack, keys)
+        if new is not None:
+            for key in _list_service_keys(new):
+                self._service_ids_by_name.setdefault(key, set()).add(new.service_id)
 
-    def _remove_service(self, service: api.IngressService) -> None:
-        del self._services_by_id[service.service_id]
-        for key in _build_records(service):
-            del self._records[key][service.service_id]
-            if not self._records[key]:
-                del self._records[key]
+    def _record_lost_names(self, stack: str, keys: set[_Key]) -> None:
+        for asker in self._asker_by_task.values():
+            if asker.stack == stack:
+                self._lost_names_by_task.setdefault(asker.task_id, set()).update(keys)
+
+    def _find_records(self, key: _Key) -> list[_Record]:
+        """Return the record of each service that has this name, or whose tasks have it."""
+        # Unknown names aren't cached, because a task can invent any number of them.
+        if records := self._cached_records.get(key) or list(self._build_records(key)):
+            self._cached_records[key] = records
+        return records
+
+    def _build_records(self, key: _Key) -> Iterator[_Record]:
+        network_id, name = key
+        named_by_service: dict[str, list[TaskRoute]] = {
+            service_id: [] for service_id in sorted(self._service_ids_by_name.get(key, ()))
+        }
+        # A task's full name ends with its ID.
+        with_id = self._routes.backends.get(name.rpartition(".")[2])
+        for task in filter(None, (with_id, *self._tasks_by_name.list_tasks(name))):
+            named_by_service.setdefault(task.service_id, []).append(task)
+        for service_id, named in named_by_service.items():
+            service = self._routes.services.get(service_id, api.IngressService())
+            tasks = self._tasks_by_service.list_tasks(service_id)
+            for network in (each for each in service.networks if each.network_id == network_id):
+                # A service's names hide equal names of its tasks.
+                if record := (
+                    _build_service_record(service, network, name, tasks)
+                    or _build_shared_record(service, network, name, named)
+                    or _build_task_record(service, network, name, named)
+                ):
+                    yield record
 
 
-def list_starting_namesakes(service: api.IngressService) -> list[api.IngressBackend]:
-    """Return the starting tasks whose hostname is also a name of their service.
+def list_service_names(service: api.IngressService) -> list[str]:
+    """Return a service's name and aliases. A starting task with such a hostname is a namesake.
 
-    Such a name leads to these tasks while the service has no ready one. Otherwise members such as
+    The names lead to the namesakes while the service has no ready task. Otherwise members such as
     `zoo1` and `zoo2`, each a service of its own, would wait for each other forever.
     """
     aliases = (alias for network in service.networks for alias in network.aliases)
-    names = {name.lower() for name in (service.service_name, *aliases)}
-    return [each for each in service.backends if _is_starting(each) and each.hostname in names]
-
-
-def _is_starting(backend: api.IngressBackend) -> bool:
-    return backend.desired_state == api.TASK_STATE_RUNNING and not backend.ready
+    return sorted({name.lower() for name in (service.service_name, *aliases)})
 
 
 def _rank_stack(asker: Asker, record: _Record) -> tuple[int, int]:
@@ -296,62 +315,92 @@ def _index_links(networks: Iterable[api.NetworkReference]) -> dict[_Key, list[st
     return names_by_alias
 
 
-def _build_records(service: api.IngressService) -> dict[_Key, _Record]:
-    # A service's names come last, so that they replace equal names of its tasks.
+def _list_kinds(service: api.IngressService, network: api.NetworkReference) -> dict[str, _Kind]:
+    """Return the kind of each name that a service has on one network."""
+    aliases = dict.fromkeys((alias.lower() for alias in network.aliases), _Kind.ALIAS)
+    return aliases | {service.service_name.lower(): _Kind.FULL_NAME}
+
+
+def _list_service_keys(service: api.IngressService) -> set[_Key]:
+    """Return the names that a service has even without tasks."""
     return {
-        (network.network_id, name.lower()): record
+        (network.network_id, spelling)
         for network in service.networks
-        for list_names in (_list_task_names, _list_service_names)
-        for name, record in list_names(service, network)
+        for name in _list_kinds(service, network)
+        for spelling in (name, f"tasks.{name}", service.first_hostname.lower())
+        if spelling
     }
 
 
-def _list_task_names(
-    service: api.IngressService, network: api.NetworkReference
-) -> Iterator[tuple[str, _Record]]:
-    """Yield the records that lead to single tasks, whether they are healthy or not."""
+def _list_index_names(task: TaskRoute) -> set[str]:
+    """Return a task's names, except the one that contains its ID."""
+    return {task.hostname.lower(), task.alias.lower(), *map(_reverse_name, task.links)} - {""}
+
+
+def _reverse_name(link: Link) -> str:
+    return ".".join(reversed(link.ip.split("."))) + REVERSE_DOMAIN
+
+
+def _build_service_record(
+    service: api.IngressService,
+    network: api.NetworkReference,
+    name: str,
+    tasks: Sequence[TaskRoute],
+) -> _Record | None:
+    """Return the record for a service's name or alias, with or without "tasks."."""
+
+    def iter_ips(chosen: Iterable[TaskRoute]) -> Iterator[str]:
+        return (link.ip for task in chosen for link in task.list_links([network.network_id]))
+
+    kinds = _list_kinds(service, network)
+    kind = kinds.get(name, kinds.get(name.removeprefix("tasks.")))
+    if kind is None:
+        return None
+    ready = iter_ips(task for task in tasks if task.ready)
+    if name in kinds and not service.each_task:
+        virtual = [ip_of(a) for a in service.addresses if a.network_id == network.network_id]
+        return _Record(service, kind, virtual, is_idle=not any(ready))
+    values, starting = list(ready), [task for task in tasks if task.is_starting]
+    if name in kinds and not values:
+        names = list_service_names(service)
+        values = list(iter_ips(task for task in starting if task.hostname in names))
+    return _Record(service, kind, values, list(iter_ips(starting)))
+
+
+def _build_shared_record(
+    service: api.IngressService,
+    network: api.NetworkReference,
+    name: str,
+    tasks: Sequence[TaskRoute],
+) -> _Record | None:
+    """Return the record for an alias or a hostname of tasks, whether they are healthy or not."""
     # A task and its replacement share a name. It leads to the ready one, or else to the new one.
-    links_by_name: dict[tuple[str, _Kind], dict[tuple[bool, bool], list[api.NetworkAddress]]] = {}
-    for backend in service.backends:
-        rank = not backend.ready, backend.desired_state > api.TASK_STATE_RUNNING
-        name = f"{service.service_name}.{backend.slot or backend.node_id}.{backend.task_id}"
-        for link in _pick_links(backend.addresses, network):
-            reverse_name = ".".join(reversed(ip_of(link).split("."))) + REVERSE_DOMAIN
-            yield reverse_name, _Record(service, _Kind.TASK, [f"{name}.{network.network_name}"])
-            yield name, _Record(service, _Kind.TASK, [ip_of(link)])
-            for shared in (backend.hostname, _Kind.HOSTNAME), (backend.alias, _Kind.TASK):
-                if shared[0]:
-                    links_by_name.setdefault(shared, {}).setdefault(rank, []).append(link)
-    if service.first_hostname:
-        # This record exists even without a task, for `NameTable._is_outranked_twin`.
-        yield service.first_hostname, _Record(service, _Kind.HOSTNAME, ())
-    for (name, kind), links_by_rank in links_by_name.items():
-        links = links_by_rank[min(links_by_rank)]
-        yield name, _Record(service, kind, [*map(ip_of, links)], is_primary=links[0].primary)
+    links_by_rank: dict[tuple[_Kind, bool, bool], list[Link]] = {}
+    for task in tasks:
+        if name in (task.alias.lower(), task.hostname.lower()):
+            kind = _Kind.TASK if name == task.alias.lower() else _Kind.HOSTNAME
+            rank = kind, not task.ready, task.desired_state > api.TASK_STATE_RUNNING
+            for link in task.list_links([network.network_id]):
+                links_by_rank.setdefault(rank, []).append(link)
+    if links_by_rank:
+        (kind, *_), links = min(links_by_rank.items())
+        return _Record(service, kind, [link.ip for link in links], is_primary=links[0].primary)
+    # This record exists even without a task, for `NameTable._is_outranked_twin`.
+    return _Record(service, _Kind.HOSTNAME, ()) if name == service.first_hostname.lower() else None
 
 
-def _list_service_names(
-    service: api.IngressService, network: api.NetworkReference
-) -> Iterator[tuple[str, _Record]]:
-    """Yield the records for a service's name and aliases, with and without "tasks."."""
-
-    def list_ips(backends: Iterable[api.IngressBackend]) -> list[str]:
-        return [ip_of(link) for each in backends for link in _pick_links(each.addresses, network)]
-
-    ready = list_ips(each for each in service.backends if each.ready)
-    starting = list_ips(filter(_is_starting, service.backends))
-    kind_by_name = dict.fromkeys(network.aliases, _Kind.ALIAS)
-    for name, kind in (kind_by_name | {service.service_name: _Kind.FULL_NAME}).items():
-        yield f"tasks.{name}", _Record(service, kind, ready, starting)
-        if service.each_task:
-            values = ready or list_ips(list_starting_namesakes(service))
-            yield name, _Record(service, kind, values, starting)
-        else:
-            virtual = _pick_links(service.addresses, network)
-            yield name, _Record(service, kind, [*map(ip_of, virtual)], is_idle=not ready)
-
-
-def _pick_links(
-    addresses: Iterable[api.NetworkAddress], network: api.NetworkReference
-) -> list[api.NetworkAddress]:
-    return [each for each in addresses if each.network_id == network.network_id]
+def _build_task_record(
+    service: api.IngressService,
+    network: api.NetworkReference,
+    name: str,
+    tasks: Sequence[TaskRoute],
+) -> _Record | None:
+    """Return the record for a task's full name, or for the reverse lookup of its address."""
+    for task in tasks:
+        full_name = f"{service.service_name}.{task.slot or task.node_id}.{task.task_id}"
+        for link in task.list_links([network.network_id]):
+            if name == full_name.lower():
+                return _Record(service, _Kind.TASK, [link.ip])
+            if name == _reverse_name(link):
+                return _Record(service, _Kind.TASK, [f"{full_name}.{network.network_name}"])
+    return None

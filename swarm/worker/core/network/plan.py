@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Set
+from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from swarm import api
 from swarm.model.networks import ip_of
+from swarm.model.scale import Scale
 from swarm.worker.core.network.facts import LOCAL_NETWORK, Fact, identify_fact, strip_prefix
 from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.routes import RouteChanges, TaskRoute, update_rows
+from swarm.worker.core.network.subsets import NodeRanking
 from swarm.worker.core.network.topology import LocalTask, Topology, is_routable, name_port
 
 _Row = TypeVar("_Row")
@@ -32,16 +36,24 @@ class Plan:
     must treat `topology` as read-only.
     """
 
-    def __init__(self, node_id: str) -> None:
-        self.topology = Topology(node_id)
+    def __init__(self, node_id: str, scale: Scale) -> None:
+        self.topology = Topology(node_id, scale.balanced_tasks_max)
+        self._scale = scale
         self._wanted = _CountedFacts()
-        self._facts_by_part: dict[_Part, set[Fact]] = {}
+        self._facts_by_part: dict[_Part, tuple[Fact, ...]] = {}
         # Record which addresses and IDs each part of the plan uses, so that an update recomputes
         # only the affected parts.
-        self._inputs_by_part: dict[_Part, set[str]] = {}
         self._parts_by_input: dict[str, set[_Part]] = {}
         self._dirty: set[_Part] = {(self.topology.plan_network, LOCAL_NETWORK.id)}
-        self._ready_tasks_by_node: Counter[str] = Counter()
+        # The topology has only the services with tasks. The others don't compete for a port.
+        self._services_by_id: dict[str, api.IngressService] = {}
+        self._task_count_by_service: Counter[str] = Counter()
+        self._balanced_nodes = NodeRanking(node_id)
+        self._backend_by_address: dict[str, TaskRoute] = {}
+        # The addresses of tasks that are no longer balanced over, but may still have connections.
+        self._spare_addresses: set[str] = set()
+        # The spare addresses whose tasks may have become unusable.
+        self._unchecked_addresses: set[str] = set()
 
     @property
     def facts(self) -> Set[Fact]:
@@ -55,28 +67,47 @@ class Plan:
         changes, self._wanted.changes = self._wanted.changes, Changes(set(), set())
         return changes
 
-    def list_balanced_nodes(self) -> list[api.PeerNode]:
-        """Return the remote nodes to which this node's router can load-balance connections."""
-        return [
-            self.topology.nodes[node_id]
-            for node_id in sorted(self._ready_tasks_by_node)
-            if self.topology.choose_device(node_id)
-        ]
+    def take_outdated_addresses(self, dropped: Set[str], added: Set[str]) -> set[str]:
+        """Return the addresses whose connections must be balanced again.
 
-    def apply_assignments(self, assignments: api.Assignments) -> None:
-        """Update the known nodes, networks and services from a manager's message."""
-        known, complete = self.topology, assignments.complete
-        nodes = {node.node_id: node for node in assignments.nodes}
-        for node_id in {*nodes, *(known.nodes if complete else assignments.removed_node_ids)}:
-            self._store_row(known.nodes, node_id, nodes.get(node_id), known.plan_node)
-        networks = {network.id: network for network in assignments.networks}
-        removed = known.networks if complete else assignments.removed_network_ids
-        for network_id in {*networks, *removed}:
-            network = networks.get(network_id)
+        The arguments are the addresses that have just left and entered the router's balancing. If
+        a task has only made room for another one, it keeps its connections while it is usable.
+        """
+        self._spare_addresses -= added
+        suspects = (dropped - added) | (self._unchecked_addresses & self._spare_addresses)
+        self._unchecked_addresses = set()
+        spare = {
+            address
+            for address in suspects
+            if (task := self._backend_by_address.get(address)) and self.topology.is_spare(task)
+        }
+        self._spare_addresses -= set(suspects)
+        self._spare_addresses |= spare
+        return set(suspects) - spare
+
+    def list_pinged_nodes(self) -> list[api.PeerNode]:
+        """Return a limited number of the remote nodes to which this node balances connections."""
+        reachable = filter(self.topology.choose_device, self._balanced_nodes)
+        return [self.topology.nodes[key] for key in islice(reachable, self._scale.pinged_nodes_max)]
+
+    def apply_changes(self, changes: RouteChanges) -> None:
+        """Update the known nodes, networks, services and tasks."""
+        known = self.topology
+        for node_id, node in changes.nodes.items():
+            self._store_row(known.nodes, node_id, node, known.plan_node)
+        for network_id, network in changes.networks.items():
             self._store_row(known.networks, network_id, network, known.plan_network)
-        services = {service.service_id: service for service in assignments.ingress}
-        for service_id in {*services, *(known.services if complete else ())}:
-            self._store_service(service_id, services.get(service_id))
+        update_rows(self._services_by_id, changes.services)
+        rows = (*map(known.backends.get, changes.backends), *changes.backends.values())
+        service_ids = {*changes.services, *(row.service_id for row in rows if row)}
+        node_ids = self._count_balanced_nodes(service_ids)
+        for task_id, backend in changes.backends.items():
+            self._store_backend(task_id, backend)
+        self._balanced_nodes.replace_nodes(node_ids, self._count_balanced_nodes(service_ids))
+        for service_id in service_ids:
+            has_tasks = service_id in self._task_count_by_service
+            service = self._services_by_id.get(service_id) if has_tasks else None
+            self._store_row(known.services, service_id, service, known.plan_service)
 
     def set_task(
         self,
@@ -121,30 +152,48 @@ class Plan:
             self._dirty.update((known.plan_service, row_id) for row_id, _ in users)
         known.machine_ports = ports
 
-    def _store_service(self, service_id: str, service: api.IngressService | None) -> None:
+    def _count_balanced_nodes(self, service_ids: Iterable[str]) -> Counter[str]:
+        """Count the nodes of the tasks that these services use while all nodes answer."""
+        ready, limit = self.topology.ready_by_service, self._scale.balanced_tasks_max
+        return Counter(
+            task.node_id for key in service_ids for task in ready.list_tasks(key)[:limit]
+        )
+
+    def _store_backend(self, task_id: str, backend: TaskRoute | None) -> None:
         known = self.topology
-        if service is not None and not service.backends:
-            service = None  # Treat a service without tasks as removed, since it needs no routes.
-        self._ready_tasks_by_node.update(_list_ready_node_ids(service))
-        for node_id in _list_ready_node_ids(known.services.get(service_id)):
-            self._ready_tasks_by_node[node_id] -= 1
-            if not self._ready_tasks_by_node[node_id]:
-                del self._ready_tasks_by_node[node_id]
-        self._store_row(known.services, service_id, service, known.plan_service)
+        old = known.backends.get(task_id)
+        for index in (known.ready_by_service, known.ready_by_network, known.starting_by_hostname):
+            index.replace_task(old, backend)
+        if old is not None:
+            self._mark_balancing(old)
+            self._task_count_by_service[old.service_id] -= 1
+            if not self._task_count_by_service[old.service_id]:
+                del self._task_count_by_service[old.service_id]
+            for link in old.links:
+                # The address may already belong to another task.
+                if self._backend_by_address.get(link.ip) == old:
+                    del self._backend_by_address[link.ip]
+        if backend is not None:
+            self._task_count_by_service[backend.service_id] += 1
+            self._backend_by_address |= {link.ip: backend for link in backend.links}
+        self._store_row(known.backends, task_id, backend, known.plan_backend)
+
+    def _mark_balancing(self, backend: TaskRoute) -> None:
+        """Note that a task may have become usable or unusable."""
+        self._dirty.add((self.topology.plan_service, backend.service_id))
+        self._unchecked_addresses |= self._spare_addresses & {link.ip for link in backend.links}
 
     def _store_row(
         self, rows: dict[str, _Row], row_id: str, row: _Row | None, planner: _Planner
     ) -> None:
         """Store or delete a node, network, service or task, and mark its dependents as dirty."""
-        if rows.get(row_id) == row:
+        old, part = rows.get(row_id), (planner, row_id)
+        if old == row:
             return
-        self._index_ports(row_id, rows.get(row_id), row)
-        if row is None:
-            del rows[row_id]
-        else:
-            rows[row_id] = row
-        self._index_inputs((planner, row_id), set(self._list_inputs(row)))
-        self._dirty.add((planner, row_id))
+        self._index_ports(row_id, old, row)
+        self._index_inputs(part, set(self._list_inputs(old)), set(self._list_inputs(row)))
+        update_rows(rows, {row_id: row})
+        self._dirty.add(part)
         self._mark_dependents(row_id)
 
     def _list_inputs(self, row: object) -> Iterator[str]:
@@ -155,14 +204,10 @@ class Plan:
             yield own_id
         elif isinstance(row, LocalTask):
             yield from (ip_of(link) for link in row.addresses)
-        elif isinstance(row, api.IngressService):
-            yield own_id
-            for backend in row.backends:
-                yield backend.node_id
-                yield from (link.network_id for link in backend.addresses)
-                if backend.node_id == own_id:
-                    yield backend.task_id
-                    yield from (ip_of(link) for link in backend.addresses)
+        elif isinstance(row, TaskRoute):
+            yield from (own_id, row.node_id, *(link.network_id for link in row.links))
+            if row.node_id == own_id:
+                yield from (row.task_id, *(link.ip for link in row.links))
 
     def _index_ports(self, row_id: str, old: object, new: object) -> None:
         """Update `users_by_port` for a changed service or task, and mark dependents as dirty."""
@@ -177,31 +222,32 @@ class Plan:
                 del users[name]
             self._mark_dependents(name)
 
-    def _index_inputs(self, part: _Part, inputs: set[str]) -> None:
-        old = self._inputs_by_part.pop(part, set())
-        for name in inputs - old:
+    def _index_inputs(self, part: _Part, old: set[str], new: set[str]) -> None:
+        for name in new - old:
             self._parts_by_input.setdefault(name, set()).add(part)
-        for name in old - inputs:
+        for name in old - new:
             self._parts_by_input[name].remove(part)
             if not self._parts_by_input[name]:
                 del self._parts_by_input[name]
-        if inputs:
-            self._inputs_by_part[part] = inputs
 
     def _mark_dependents(self, name: str) -> None:
         self._dirty.update(self._parts_by_input.get(name, ()))
 
     def _refresh_parts(self) -> None:
+        known = self.topology
+        for task_id in [row_id for planner, row_id in self._dirty if planner == known.plan_backend]:
+            if backend := known.backends.get(task_id):
+                self._mark_balancing(backend)
         dirty, self._dirty = self._dirty, set()
         for part in dirty:
             planner, row_id = part
-            old, new = self._facts_by_part.pop(part, set()), set(planner(row_id))
+            old, new = set(self._facts_by_part.pop(part, ())), set(planner(row_id))
             for fact in old - new:
                 self._wanted.count_fact(fact, -1)
             for fact in new - old:
                 self._wanted.count_fact(fact, +1)
             if new:
-                self._facts_by_part[part] = new
+                self._facts_by_part[part] = tuple(new)
 
 
 def _list_routable_ports(row: object) -> list[tuple[Published, int]]:
@@ -211,10 +257,6 @@ def _list_routable_ports(row: object) -> list[tuple[Published, int]]:
     ports = row.host_ports if isinstance(row, LocalTask) else row.ports
     pairs = ((Published.of(port), port.target_port) for port in ports)
     return [(published, target) for published, target in pairs if is_routable(published)]
-
-
-def _list_ready_node_ids(service: api.IngressService | None) -> list[str]:
-    return [backend.node_id for backend in service.backends if backend.ready] if service else []
 
 
 class _CountedFacts:
@@ -228,22 +270,25 @@ class _CountedFacts:
     def __init__(self) -> None:
         self.facts: set[Fact] = set()
         self.changes = Changes(set(), set())
+        self._winner_by_key: dict[Hashable, Fact] = {}
+        # Most entries are wanted only once. To save memory, only the others are counted.
         self._counts_by_key: dict[Hashable, dict[Fact, int]] = {}
 
     def count_fact(self, fact: Fact, difference: int) -> None:
         """Adjust the reference count of a kernel entry by `difference`."""
         key = identify_fact(fact)
-        counts = self._counts_by_key.setdefault(key, {})
-        old = _choose_winner(counts)
+        old = self._winner_by_key.pop(key, None)
+        counts = self._counts_by_key.pop(key, None) or ({old: 1} if old else {})
         if count := counts.pop(fact, 0) + difference:
             counts[fact] = count
-        elif not counts:
-            del self._counts_by_key[key]
+        if sum(counts.values()) > 1:
+            self._counts_by_key[key] = counts
         new = _choose_winner(counts)
         if old is not None:
             self.facts.remove(old)
             _record_change(old, self.changes.removed, opposite=self.changes.added)
         if new is not None:
+            self._winner_by_key[key] = new
             self.facts.add(new)
             _record_change(new, self.changes.added, opposite=self.changes.removed)
 

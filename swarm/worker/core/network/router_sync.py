@@ -158,7 +158,7 @@ class RouterSync:
         if self._is_repair:
             self._is_in_sync = True
             self._retry_s, self.last_error = RETRY_MIN_S, ""
-        return _forget_outdated_connections(changes) if changes else []
+        return _forget_outdated_connections(changes or Changes(set(), set()), self._plan)
 
     def _schedule_retry(self, error: str, now: float) -> list[effects.Effect]:
         self._repair_at = min(self._repair_at, now + self._retry_s)
@@ -175,7 +175,7 @@ def _report_repairs(repairs: Sequence[str]) -> list[effects.Effect]:
     return [effects.Warn(f"The machine's network has changed. Repaired {', '.join(repairs)}.")]
 
 
-def _forget_outdated_connections(changes: Changes) -> list[effects.Effect]:
+def _forget_outdated_connections(changes: Changes, plan: Plan) -> list[effects.Effect]:
     """Return an effect that deletes the conntrack entries pointing to removed tasks.
 
     The kernel load-balances only the first packet of a flow. Without this cleanup, a busy UDP
@@ -183,7 +183,7 @@ def _forget_outdated_connections(changes: Changes) -> list[effects.Effect]:
     """
     removed, added = changes
     ended = _find_routed_addresses(removed) - _find_routed_addresses(added)
-    addresses = ended | (_find_balanced_addresses(removed) - _find_balanced_addresses(added))
+    addresses = ended | plan.take_outdated_addresses(*map(_find_balanced_addresses, changes))
     udp_ports = {
         int(fact.key[1])
         for fact in removed | added

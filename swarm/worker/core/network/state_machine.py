@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
@@ -20,12 +20,14 @@ from swarm.model.networks import (
     ip_of,
     predefined_network_of,
 )
+from swarm.model.scale import Scale
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import Element, link_device, overlay_mtu
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.router_sync import RouterSync
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.core.network.stored import StoredNetwork
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.task_messages import Connected
@@ -48,12 +50,12 @@ class _Links:
 class NetworkCore:
     """Decides how to configure the node's router. Callers must treat `plan` as read-only."""
 
-    def __init__(self, node_id: str, journal: Journal) -> None:
-        self.plan = Plan(node_id)
+    def __init__(self, node_id: str, journal: Journal, scale: Scale) -> None:
+        self.plan = Plan(node_id, scale)
         self.has_router = False
         self._node_id = node_id
         self._data_path = api.DataPath()
-        self._stored = StoredNetwork(journal)
+        self._stored = StoredNetwork(node_id, journal)
         self._sync = RouterSync(self.plan)
         self._links_by_task: dict[str, _Links] = {}
         # The sequence number of the router update that each task is waiting for, keyed by task ID.
@@ -82,7 +84,7 @@ class NetworkCore:
 
     @property
     def unreached_peers(self) -> list[str]:
-        """The IDs of the nodes to which this node sends connections, if none of them answers."""
+        """The IDs of the nodes that this node pings, if none of them answers."""
         watched = self._watched_id_by_number
         return list(watched.values()) if watched.keys() <= self._silent_numbers else []
 
@@ -105,24 +107,29 @@ class NetworkCore:
         """Restore the network state from the agent's database after a restart."""
         self._data_path = loaded.description.data_path
         self.has_router = has_networks(self._data_path)
-        stored = self._stored.load_assignments(list(loaded.rows))
+        stored = self._stored.load_rows(loaded.rows)
         self._stored.routes = list(loaded.description.routes)
         self.plan.add_grpc_ports(loaded.grpc_ports)
         if ports := self._stored.list_machine_ports():
             self.plan.set_machine_ports(frozenset(ports))
             self._out.append(effects.ReservePorts(ports))
-        if stored.ingress or stored.nodes:
-            self._spread_assignments(stored)
+        self._spread_changes(stored)
 
     def apply_assignments(self, assignments: api.Assignments) -> None:
         settings = self._get_router_settings()
         known = self._stored.networks.rows
-        self._warn_of_overlaps([n for n in assignments.networks if n.id not in known], self.routes)
-        self._stored.store_assignments(assignments)
-        self._spread_assignments(assignments)
-        self._sync.trust_plan()
+        added = {row.id: row for row in assignments.routes.networks if row.id not in known}
+        self._warn_of_overlaps(added.values(), self.routes)
+        self._spread_changes(self._stored.store_assignments(assignments))
+        if assignments.routes.complete:
+            self._sync.trust_plan()
         if settings != self._get_router_settings():
             self._sync.request_reconfiguration()
+
+    def withdraw_services(self) -> None:
+        """Close the published ports and stop resolving names, because the node is leaving."""
+        services = dict.fromkeys(self._stored.services.rows)
+        self._out.append(effects.UpdateRoutes(RouteChanges(services=services)))
 
     def handle_event(self, event: events.NetworkEvent, now: float) -> None:
         match event:
@@ -183,7 +190,7 @@ class NetworkCore:
         outputs, self._out = self._out, []
         return outputs
 
-    def _warn_of_overlaps(self, networks: Sequence[api.Network], routes: Sequence[str]) -> None:
+    def _warn_of_overlaps(self, networks: Iterable[api.Network], routes: Sequence[str]) -> None:
         self._out += map(effects.Warn, describe_overlaps(networks, routes))
 
     def _get_router_settings(self) -> tuple[int, int]:
@@ -199,21 +206,16 @@ class NetworkCore:
     def _defer_effect(self, effect: effects.Effect) -> None:
         self._deferred.append((self._sync.next_round, effect))
 
-    def _spread_assignments(self, news: api.Assignments) -> None:
-        """Pass a manager's update to the proxy, the DNS server, the router and the peer pinger."""
-        has_removals = news.complete or news.removed_network_ids or news.removed_node_ids
-        if has_removals or news.networks or news.nodes:
-            networks, nodes = self._stored.networks.rows, self._stored.nodes.rows
-            self._out.append(effects.UpdateTopology([*networks.values()], [*nodes.values()]))
-        if news.complete or news.ingress:
-            self._out.append(effects.UpdateIngress(news.complete, list(news.ingress)))
+    def _spread_changes(self, changes: RouteChanges) -> None:
+        """Pass changed routes to the proxy, the DNS server, the router and the peer pinger."""
+        if not changes:
+            return
+        self._out.append(effects.UpdateRoutes(changes))
         if not self.has_router:
             return
-        self.plan.apply_assignments(news)
-        if self._early_task_ids:
-            listed = (backend.task_id for service in news.ingress for backend in service.backends)
-            self._early_task_ids.difference_update(listed)
-        watched = {node.number: node.node_id for node in self.plan.list_balanced_nodes()}
+        self.plan.apply_changes(changes)
+        self._early_task_ids.difference_update(changes.backends)
+        watched = {node.number: node.node_id for node in self.plan.list_pinged_nodes()}
         if watched != self._watched_id_by_number:
             self._watched_id_by_number = watched
             self._defer_effect(effects.WatchPeers(sorted(watched)))
@@ -238,7 +240,8 @@ class NetworkCore:
         links = self._choose_links(task, spec)
         self._await_links(task.id, links)
         is_new = task.status.state < api.TASK_STATE_PREPARING
-        if is_new and task.addresses and spec.task.networks and not self._stored.lists_task(task):
+        is_listed = task.id in self._stored.backends.rows
+        if is_new and task.addresses and spec.task.networks and not is_listed:
             self._early_task_ids.add(task.id)
         self._out.append(effects.SetLocalTask(Asker.of_task(task, spec, links.addresses)))
         return links

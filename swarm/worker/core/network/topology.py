@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from swarm import api
 from swarm.model.networks import has_networks, ip_of, parse_subnet
@@ -20,9 +20,11 @@ from swarm.worker.core.network.facts import (
     Route,
     Rule,
 )
-from swarm.worker.core.network.names import list_starting_namesakes
+from swarm.worker.core.network.names import list_service_names
 from swarm.worker.core.network.reservations import PROTOCOL_NAMES, Published
+from swarm.worker.core.network.routes import Link, TaskRoute
 from swarm.worker.core.network.rules import name_home_chain, name_network_chain
+from swarm.worker.core.network.subsets import TaskIndex, take_first_tasks
 
 # Shorter ranges get entries for each port, because the kernel finds and changes those faster.
 RANGE_SPAN_MIN = 16
@@ -37,23 +39,31 @@ class LocalTask:
     is_build: bool = False
 
 
-@dataclass
 class Topology:
     """One node's view of the cluster, from which its router configuration is derived."""
 
-    node_id: str
-    nodes: dict[str, api.PeerNode] = field(default_factory=dict[str, api.PeerNode])
-    networks: dict[str, api.Network] = field(default_factory=dict[str, api.Network])
-    services: dict[str, api.IngressService] = field(default_factory=dict[str, api.IngressService])
-    tasks: dict[str, LocalTask] = field(default_factory=dict[str, LocalTask])
-    leaving_addresses: frozenset[str] = frozenset()
-    silent_node_ids: frozenset[str] = frozenset()
-    # Programs of the machine use these ports, so the router must not take their traffic.
-    machine_ports: frozenset[Published] = frozenset()
-    # Maps each published port to the (service or task ID, target port) pairs that use it.
-    users_by_port: dict[str, set[tuple[str, int]]] = field(
-        default_factory=dict[str, "set[tuple[str, int]]"]
-    )
+    def __init__(self, node_id: str, balanced_tasks_max: int) -> None:
+        self.node_id = node_id
+        self.balanced_tasks_max = balanced_tasks_max
+        self.nodes: dict[str, api.PeerNode] = {}
+        self.networks: dict[str, api.Network] = {}
+        self.services: dict[str, api.IngressService] = {}
+        self.backends: dict[str, TaskRoute] = {}
+        # These indexes of `backends` have keys that start with the service's ID.
+        self.ready_by_service = TaskIndex(lambda task: [task.service_id] if task.ready else [])
+        self.ready_by_network = TaskIndex(
+            lambda task: [(task.service_id, link.network_id) for link in task.links if task.ready]
+        )
+        self.starting_by_hostname = TaskIndex(
+            lambda task: [(task.service_id, task.hostname)] if task.is_starting else []
+        )
+        self.tasks: dict[str, LocalTask] = {}
+        self.leaving_addresses = frozenset[str]()
+        self.silent_node_ids = frozenset[str]()
+        # Programs of the machine use these ports, so the router must not take their traffic.
+        self.machine_ports = frozenset[Published]()
+        # Maps each published port to the (service or task ID, target port) pairs that use it.
+        self.users_by_port: dict[str, set[tuple[str, int]]] = {}
 
     def choose_device(self, node_id: str, *, encrypted: bool = False) -> str | None:
         """Return the network device used to reach another node, or None if it is unreachable."""
@@ -123,24 +133,49 @@ class Topology:
         if address in self.leaving_addresses:
             yield Element("leaving", (address,))
 
+    def plan_backend(self, task_id: str) -> Iterator[Fact]:
+        """Yield the routes to a task on another node."""
+        backend = self.backends.get(task_id)
+        if backend is None:
+            return
+        for link in backend.links:
+            if device := self._choose_link_device(backend, link):
+                node = self.nodes[backend.node_id]
+                yield self._build_route(f"{link.ip}/32", node, device)
+                if device == facts.ENCRYPTED_VXLAN:
+                    yield from _plan_tunnel(node, device)
+
     def plan_service(self, service_id: str) -> Iterator[Fact]:
-        """Yield the routes and load-balancing entries for a service's tasks."""
+        """Yield the load-balancing entries for a service's virtual addresses and ports."""
         service = self.services.get(service_id)
         if service is None:
             return
-        for backend in service.backends:
-            yield from self._plan_routes(backend)
-        backends = self._choose_backends(each for each in service.backends if each.ready)
-        links = self._list_links(backends)
-        named = links or self._list_links(self._choose_backends(list_starting_namesakes(service)))
         for virtual in service.addresses:
-            targets = [ip_of(link) for link in named if link.network_id == virtual.network_id]
+            network_id = virtual.network_id
+            ready = self.ready_by_network.list_tasks((service_id, network_id))
+            targets = self._choose_targets(ready, network_id) or self._choose_targets(
+                self._list_starting_namesakes(service), network_id
+            )
             yield from _plan_virtual_address(ip_of(virtual), targets)
-        targets = [ip_of(link) for link in links if self._carries_ports(link)]
+        if not service.ports:
+            return
+        backends = self._choose_backends(self.ready_by_service.list_tasks(service_id))
+        targets = [
+            link.ip
+            for backend in backends
+            for link in backend.links
+            if self._has_route(backend, link) and self._carries_ports(link)
+        ]
         # Let the kernel balance the load if it can reach every task. Otherwise use the proxy.
         if targets and len(targets) == len(backends):
             ports = (port for port in service.ports if Published.of(port) not in self.machine_ports)
             yield from self._plan_ports(ports, targets)
+
+    def is_spare(self, backend: TaskRoute) -> bool:
+        """Return True if the task can take connections, and its service has more than we need."""
+        ready = self.ready_by_service.list_tasks(backend.service_id)
+        is_usable = backend.ready and not (self._has_left(backend) or self._is_silent(backend))
+        return is_usable and len(ready) > self.balanced_tasks_max
 
     def _plan_ports(self, ports: Iterable[api.PortConfig], targets: list[str]) -> Iterator[Fact]:
         """Yield the entries for published ports. A range lists its tasks only once."""
@@ -174,42 +209,46 @@ class Topology:
         for slot, target in enumerate(sorted(targets)):
             yield Element("port_slots", (*key, slot), (target, port.target_port))
 
-    def _plan_routes(self, backend: api.IngressBackend) -> Iterator[Fact]:
-        for link in backend.addresses:
-            if device := self._choose_link_device(backend, link):
-                node = self.nodes[backend.node_id]
-                yield self._build_route(f"{ip_of(link)}/32", node, device)
-                if device == facts.ENCRYPTED_VXLAN:
-                    yield from _plan_tunnel(node, device)
+    def _list_starting_namesakes(self, service: api.IngressService) -> Iterator[TaskRoute]:
+        for name in list_service_names(service):
+            yield from self.starting_by_hostname.list_tasks((service.service_id, name))
 
-    def _choose_backends(self, backends: Iterable[api.IngressBackend]) -> list[api.IngressBackend]:
-        """Return the tasks that haven't left, skipping those on unresponsive nodes if possible."""
-        present = [each for each in backends if not self._has_left(each)]
-        return [each for each in present if each.node_id not in self.silent_node_ids] or present
+    def _choose_targets(self, backends: Iterable[TaskRoute], network_id: str) -> list[str]:
+        """Return the addresses among which a virtual address on this network is balanced."""
+        reachable = (
+            backend
+            for backend in backends
+            if any(self._has_route(backend, link) for link in backend.list_links([network_id]))
+        )
+        chosen = self._choose_backends(reachable)
+        return [link.ip for backend in chosen for link in backend.list_links([network_id])]
 
-    def _list_links(self, backends: Iterable[api.IngressBackend]) -> list[api.NetworkAddress]:
-        return [link for each in backends for link in each.addresses if self._has_route(each, link)]
+    def _choose_backends(self, backends: Iterable[TaskRoute]) -> list[TaskRoute]:
+        """Return the first tasks that haven't left, skipping those on silent nodes if possible."""
+        present = (each for each in backends if not self._has_left(each))
+        answering, silent = take_first_tasks(present, self._is_silent, self.balanced_tasks_max)
+        return answering or silent
 
-    def _has_left(self, backend: api.IngressBackend) -> bool:
+    def _is_silent(self, backend: TaskRoute) -> bool:
+        return backend.node_id in self.silent_node_ids
+
+    def _has_left(self, backend: TaskRoute) -> bool:
         """Return True if the backend is a local task that is stopping or has already exited."""
         return backend.node_id == self.node_id and any(
-            backend.task_id not in self.tasks or ip_of(link) in self.leaving_addresses
-            for link in backend.addresses
+            backend.task_id not in self.tasks or link.ip in self.leaving_addresses
+            for link in backend.list_links(self.networks)
         )
 
-    def _has_route(self, backend: api.IngressBackend, link: api.NetworkAddress) -> bool:
-        if backend.node_id == self.node_id:
-            return (
-                link.network_id in self.networks and link in self.tasks[backend.task_id].addresses
-            )
-        return self._choose_link_device(backend, link) is not None
+    def _has_route(self, backend: TaskRoute, link: Link) -> bool:
+        if backend.node_id != self.node_id:
+            return self._choose_link_device(backend, link) is not None
+        task = self.tasks.get(backend.task_id, LocalTask(()))
+        return link.network_id in self.networks and link in map(Link.of, task.addresses)
 
-    def _carries_ports(self, link: api.NetworkAddress) -> bool:
+    def _carries_ports(self, link: Link) -> bool:
         return link.primary and not self.networks[link.network_id].spec.encrypted
 
-    def _choose_link_device(
-        self, backend: api.IngressBackend, link: api.NetworkAddress
-    ) -> str | None:
+    def _choose_link_device(self, backend: TaskRoute, link: Link) -> str | None:
         network = self.networks.get(link.network_id)
         if network is None:
             return None

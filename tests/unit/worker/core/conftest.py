@@ -39,7 +39,8 @@ class ManagerSide:
 
     tasks: dict[str, api.Task] = field(default_factory=dict)
     revisions: dict[str, api.ServiceRevision] = field(default_factory=dict)
-    ingress: list[api.IngressService] = field(default_factory=list)
+    services: list[api.IngressService] = field(default_factory=list)
+    backends: list[api.IngressBackend] = field(default_factory=list)
     networks: list[api.Network] = field(default_factory=list)
     nodes: list[api.PeerNode] = field(default_factory=list)
     revision: int = 1
@@ -328,9 +329,13 @@ class World:
                 complete=True,
                 tasks=self.manager.tasks.values(),
                 revisions=self.manager.revisions.values(),
-                ingress=self.manager.ingress,
-                networks=self.manager.networks,
-                nodes=self.manager.nodes,
+                routes=api.Routes(
+                    complete=True,
+                    nodes=self.manager.nodes,
+                    networks=self.manager.networks,
+                    services=self.manager.services,
+                    backends=self.manager.backends,
+                ),
             )
         )
 

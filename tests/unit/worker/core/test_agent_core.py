@@ -6,6 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.core import effects, events
+from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.runtime.port import ContainerState
 
 
@@ -230,7 +231,7 @@ def test_a_task_without_its_spec_ends_the_session(world):
 )
 def test_the_ingress_table_survives_a_restart_without_managers(world, reached_by):
     service = api.IngressService(service_id="s1", **reached_by)
-    world.manager.ingress = [service]
+    world.manager.services = [service]
     world.manager.revision += 1
     world.send_complete()
     world.settle()
@@ -239,19 +240,21 @@ def test_the_ingress_table_survives_a_restart_without_managers(world, reached_by
     world.done.clear()
     world.start()
     world.settle()
-    assert world.of(effects.UpdateIngress) == [effects.UpdateIngress(True, [service])]
+    assert world.of(effects.UpdateRoutes) == [
+        effects.UpdateRoutes(RouteChanges(services={"s1": service}))
+    ]
 
 
 def test_service_without_published_ports_is_forgotten(world):
-    world.manager.ingress = [
+    world.manager.services = [
         api.IngressService(service_id="s1", ports=[api.PortConfig(target_port=80)])
     ]
     world.manager.revision += 1
     world.send_complete()
-    gone = api.IngressService(service_id="s1")
-    world.receive(assignments=api.Assignments(incarnation=1, store_version=9, ingress=[gone]))
+    gone = api.Routes(removed_service_ids=["s1", "unknown"])
+    world.receive(assignments=api.Assignments(incarnation=1, store_version=9, routes=gone))
     world.settle()
-    assert world.of(effects.UpdateIngress)[-1] == effects.UpdateIngress(False, [gone])
+    assert world.of(effects.UpdateRoutes)[-1].changes == RouteChanges(services={"s1": None})
     assert ("ingress", "s1") not in world.rows
 
 

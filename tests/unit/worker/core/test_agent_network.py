@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from swarm import api
+from swarm.model.scale import Scale
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
+from swarm.worker.core.network.routes import compute_rank
 from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
 from swarm.worker.runtime.port import TaskNetwork
 
@@ -28,12 +32,12 @@ def publish_tasks(world, *addresses: str) -> None:
     """Publish UDP port 53 with ready tasks at these addresses. Only HERE is on the agent's node."""
     service = api.IngressService(service_id="web")
     service.ports.add(protocol=api.PROTOCOL_UDP, published_port=53, target_port=53)
+    world.manager.services, world.manager.backends = [service], []
     for address in addresses:
         task_id, node_id = ("t1", "node1") if address == HERE else (address, "node2")
-        service.backends.add(
-            task_id=task_id, node_id=node_id, addresses=on_front(address), ready=True
-        )
-    world.manager.ingress = [service]
+        backend = api.IngressBackend(task_id=task_id, service_id="web", node_id=node_id, ready=True)
+        backend.addresses.extend(on_front(address))
+        world.manager.backends.append(backend)
     world.send_complete()
     world.settle()
 
@@ -114,7 +118,7 @@ def test_task_waits_for_the_services_on_its_network(node) -> None:
     node.pass_time(1)
     assert not node.of(effects.Prepare)
     backend = api.IngressBackend(task_id="t2", node_id="node1", addresses=task.addresses)
-    node.manager.ingress.append(api.IngressService(service_id=task.service_id, backends=[backend]))
+    node.manager.backends.append(backend)
     node.send_complete()
     node.settle()
     assert node.of(effects.Start)
@@ -234,6 +238,39 @@ def test_silent_node_is_avoided_until_it_answers(node) -> None:
     node.give(events.PeersSilent(set()))
     node.settle()
     assert find_balanced(node) == {HERE, THERE}
+
+
+def test_displaced_task_keeps_its_flows_until_it_stops(node) -> None:
+    node.config = replace(node.config, scale=Scale(balanced_tasks_max=1))
+    restart_agent(node, manager_up=True)
+    worse, better = sorted([THERE, "10.0.1.33"], key=lambda task: -compute_rank("node1", task))
+    publish_tasks(node, worse)
+    node.done.clear()
+    publish_tasks(node, worse, better)
+    assert find_balanced(node) == {better}
+    assert not node.of(effects.ForgetConnections)
+    node.manager.backends[0].ready = False
+    node.send_complete()
+    node.settle()
+    assert node.of(effects.ForgetConnections) == [effects.ForgetConnections([worse], [])]
+
+
+def test_only_changed_rows_are_saved_and_passed_on(node) -> None:
+    publish_tasks(node, HERE, THERE)
+    assert not node.of(effects.UpdateRoutes)
+    node.done.clear()
+    publish_tasks(node, HERE, THERE, "10.0.1.33")
+    (update,) = node.of(effects.UpdateRoutes)
+    assert not replace(update.changes, backends={})
+    saved = [row.key for save in node.of(effects.Save) for row in save.puts if row.key]
+    assert saved == list(update.changes.backends) == ["10.0.1.33"]
+
+
+def test_row_that_is_listed_and_removed_stays(node) -> None:
+    routes = api.Routes(backends=node.manager.backends[1:] * 2, removed_task_ids=[THERE, "t1"])
+    node.receive(assignments=api.Assignments(incarnation=1, store_version=99, routes=routes))
+    node.settle()
+    assert find_balanced(node) == {THERE}
 
 
 def test_udp_flows_are_forgotten_when_the_first_task_comes(node) -> None:

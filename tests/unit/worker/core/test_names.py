@@ -6,6 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.core.network.names import Asker, NameTable
+from tests.support.routes import RouteFeed
 
 NUMBERS = {"proxy": 1, "shop": 2, "wiki": 3, "zvault": 4}  # The network zvault is encrypted.
 READY, STARTING, WAITING, STOPPING = (
@@ -38,26 +39,31 @@ def build_service(name, networks, host, *tasks, **fields):
     for link in build_links(networks, host):
         service.networks.add(network_id=link.network_id, aliases=[alias])
         service.addresses.add(network_id=link.network_id, address=link.address)
+    routes = api.Routes(services=[service])
     for number, (hostname, state) in enumerate(tasks, host + 1):
-        service.backends.add(hostname=hostname, addresses=build_links(networks, number), **state)
-    return service
+        task = routes.backends.add(task_id=f"{name}-{number}", service_id=name, **state)
+        task.hostname = hostname
+        task.addresses.extend(build_links(networks, number))
+    return routes
 
 
 def build_table(services):
+    """Return a table with these services, and the feed that changes it."""
     table = NameTable()
-    table.set_networks(
+    feed = RouteFeed(table.apply_changes)
+    networks = [
         api.Network(id=key, spec={"annotations": {"name": key}, "encrypted": key == "zvault"})
         for key in NUMBERS
-    )
-    table.update_services(services, complete=True)
-    return table
+    ]
+    feed.send(*services, networks=networks)
+    return table, feed
 
 
 def resolve(name, services, asker="wiki_app", networks="proxy wiki zvault"):
     """Return the sorted answer, after checking that the order of the services doesn't matter."""
     answers = []
     for ordered in itertools.permutations(services):
-        table = build_table(ordered)
+        table, _ = build_table(ordered)
         client = Asker("t", build_links(networks, 250), asker, asker.rpartition("_")[0])
         answers.append(sorted(table.resolve_name(client, name) or ()))
     assert all(answer == answers[0] for answer in answers)
@@ -120,14 +126,14 @@ def test_missing_replica_is_not_replaced_by_another_stacks():
 
 
 def test_running_task_never_gets_a_foreign_service_for_a_removed_one():
-    table = build_table([SHOP_DB, WIKI_DB])
+    table, feed = build_table([SHOP_DB, WIKI_DB])
     old, new = (Asker(key, build_links("proxy wiki", 250), stack="wiki") for key in "ab")
     table.set_asker(old)
-    table.update_services([SHOP_DB], complete=True)
+    feed.send(removed_service_ids=["wiki_db"])
     table.set_asker(new)
     assert table.resolve_name(old, "db") is table.resolve_name(old, "tasks.db") is None
     assert table.resolve_name(old, "db.proxy") == table.resolve_name(new, "db") == ["10.0.1.10"]
-    table.update_services([WIKI_DB], complete=False)
+    feed.send(WIKI_DB)
     assert table.resolve_name(old, "db") == ["10.0.3.30"]
 
 
@@ -136,7 +142,7 @@ def test_shared_alias_leaves_out_a_stopped_service(state, hosts):
     green = build_service("wiki_green", "wiki", 10, ("a", state))
     blue = build_service("wiki_blue", "wiki", 20)
     for service in green, blue:
-        service.networks[0].aliases.append("api")
+        service.services[0].networks[0].aliases.append("api")
     assert resolve("api", [green, blue]) == [f"10.0.3.{host}" for host in hosts]
 
 
@@ -156,7 +162,7 @@ def test_namesake_task_answers_while_none_is_ready(other, host):
 
 def test_deployer_takes_no_name_from_another_stack() -> None:
     taker = build_service("shop_db", "proxy", 10, ("api.example.com", READY), confined=True)
-    taker.networks[0].aliases.extend(["mq-1", "blog_db", "pay.example.com"])
+    taker.services[0].networks[0].aliases.extend(["mq-1", "blog_db", "pay.example.com"])
     blog = build_service("blog_db", "proxy", 20, ("mq-1", READY))
     for name, expected in ("db", 20), ("blog_db", 20), ("mq-1", 21), ("shop_db", 10):
         assert resolve(name, [taker, blog]) == [f"10.0.1.{expected}"]

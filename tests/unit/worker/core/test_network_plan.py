@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Iterator
 
 import pytest
 
 from swarm import api
+from swarm.model.scale import Scale
 from swarm.simulation.walk import (
     OUTSIDE_ADDRESS,
     Outcome,
@@ -20,6 +22,7 @@ from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, l
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.topology import Topology
+from tests.support.routes import RouteFeed, build_routes
 
 PORT = api.PortConfig(published_port=8080, target_port=80)
 
@@ -40,26 +43,46 @@ def make_link(host: int, network: int = 1) -> api.NetworkAddress:
     return api.NetworkAddress(network_id=f"net{network}", address=address, primary=True)
 
 
-def make_web(*node_numbers: int) -> api.IngressService:
+def make_web(*node_numbers: int) -> api.Routes:
     """Return a service at 10.0.1.100, whose task on node N is named tN and has 10.0.1.N."""
-    service = api.IngressService(service_id="web", ports=[PORT], addresses=[make_link(100)])
-    for n in node_numbers:
-        service.backends.add(task_id=f"t{n}", node_id=f"n{n}", addresses=[make_link(n)], ready=True)
-    return service
+    tasks = [
+        api.IngressBackend(task_id=f"t{n}", node_id=f"n{n}", addresses=[make_link(n)], ready=True)
+        for n in node_numbers
+    ]
+    return build_routes("web", tasks, ports=[PORT], addresses=[make_link(100)])
 
 
-def make_plans(second: api.PeerNode | None = None, **flags: bool) -> dict[str, Plan]:
+class FedPlan(Plan):
+    """A plan that takes a manager's routes through `send`."""
+
+    def __init__(self, node_id: str, **scale: int) -> None:
+        super().__init__(node_id, Scale(**scale))
+        self.send = RouteFeed(self.apply_changes, node_id).send
+
+
+def make_plans(second: api.PeerNode | None = None, **flags: bool) -> dict[str, FedPlan]:
     """Return the plans of two nodes that each run a task of `web`, on a network with `flags`."""
-    assignments = api.Assignments(
-        nodes=[make_node(1), second or make_node(2)],
-        networks=[make_network(1, **flags), make_network(2)],
-        ingress=[make_web(1, 2)],
-    )
-    plans = {node_id: Plan(node_id) for node_id in ("n1", "n2")}
+    nodes = [make_node(1), second or make_node(2)]
+    networks = [make_network(1, **flags), make_network(2)]
+    plans = {node_id: FedPlan(node_id) for node_id in ("n1", "n2")}
     for number, plan in enumerate(plans.values(), 1):
-        plan.apply_assignments(assignments)
+        plan.send(make_web(1, 2), nodes=nodes, networks=networks)
         plan.set_task(f"t{number}", [make_link(number)])
     return plans
+
+
+def plan_large_web(node_id: str, count: int, **scale: int) -> FedPlan:
+    """Return the plan of a node that has no task of `web`, which runs on nodes 1 to `count`."""
+    plan, numbers = FedPlan(node_id, **scale), range(1, count + 1)
+    nodes = map(make_node, [*numbers, int(node_id[1:])])
+    plan.send(make_web(*numbers), nodes=nodes, networks=[make_network(1)])
+    return plan
+
+
+def find_balanced(plan: Plan, name: str = "slots") -> set[int]:
+    """Return the numbers of the tasks of `web` to which a map leads."""
+    slots = (fact for fact in plan.facts if isinstance(fact, Element) and fact.map == name)
+    return {int(slot.value[0].split(".")[-1]) for slot in slots}
 
 
 def index_plans(plans: dict[str, Plan], without: Fact | None = None) -> dict[str, RouterFacts]:
@@ -100,11 +123,11 @@ def test_starting_namesake_is_the_last_resort_of_its_name(
     hostname, is_other_ready, reached
 ) -> None:
     plans, web = make_plans(), make_web(1, 2)
-    web.service_name = "web"
+    web.services[0].service_name = "web"
     starting, other = web.backends
     starting.hostname, starting.desired_state = hostname, api.TASK_STATE_RUNNING
     starting.ready, other.ready = False, is_other_ready
-    plans["n1"].apply_assignments(api.Assignments(ingress=[web]))
+    plans["n1"].send(web)
     outcomes = walk_from_task(index_plans(plans), "n1", "10.0.1.1", "10.0.1.100")
     assert [each for each in outcomes if each in expect_tasks(1, 2)] == expect_tasks(*reached)
     assert expect_tasks(1)[0] not in walk_to_port(plans)
@@ -144,7 +167,7 @@ def test_walk_notices_each_missing_fact_of_a_tunnel() -> None:
 def test_port_stays_with_proxy_if_a_task_has_no_address() -> None:
     plans, web = make_plans(), make_web(1, 2)
     del web.backends[1].addresses[:]
-    plans["n1"].apply_assignments(api.Assignments(ingress=[web]))
+    plans["n1"].send(web)
     assert walk_to_port(plans) == []
 
 
@@ -152,7 +175,7 @@ def test_silent_node_is_used_only_as_the_last_resort() -> None:
     plans = make_plans()
     plans["n1"].set_silent_nodes(["n2"])
     assert walk_to_port(plans) == expect_tasks(1)
-    assert plans["n1"].list_balanced_nodes() == [make_node(2)]
+    assert plans["n1"].list_pinged_nodes() == [make_node(2)]
     plans["n1"].set_leaving(["10.0.1.1"])
     assert walk_to_port(plans) == expect_tasks(2)
 
@@ -182,16 +205,60 @@ def test_change_of_one_service_plans_no_other(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(Topology, "plan_service", record_service)
     plan = make_plans()["n1"]
-    other = api.IngressService(service_id="other", backends=[api.IngressBackend(node_id="n1")])
-    plan.apply_assignments(api.Assignments(ingress=[other]))
+    other = build_routes("other", [api.IngressBackend(node_id="n1")])
+    plan.send(other)
     plan.take_changes()
     planned.clear()
-    plan.apply_assignments(api.Assignments(ingress=[make_web(1), other], nodes=[make_node(3)]))
+    plan.send(make_web(1), other, nodes=[make_node(3)])
     plan.set_silent_nodes(["n2"])
     plan.set_leaving(["10.0.1.1"])
     plan.remove_task("t1")
     plan.take_changes()
     assert planned == ["web"]
+
+
+def test_nodes_together_balance_over_all_tasks() -> None:
+    plans = [plan_large_web(f"n{number}", 12, balanced_tasks_max=4) for number in range(200, 230)]
+    for plan in plans:
+        assert len(find_balanced(plan)) == 4
+        assert find_balanced(plan) == find_balanced(plan, "port_slots")
+        assert {node.number for node in plan.list_pinged_nodes()} == find_balanced(plan)
+        assert all(
+            Route(f"10.0.1.{n}/32", f"198.19.0.{n}", "vx0", mtu=1450) in plan.facts
+            for n in range(1, 13)
+        )
+    uses = Counter(number for plan in plans for number in find_balanced(plan))
+    assert len(uses) == 12
+    assert max(uses.values()) < 20
+
+
+def test_next_tasks_replace_silent_and_unreachable_ones() -> None:
+    plan = plan_large_web("n200", 12, balanced_tasks_max=4, pinged_nodes_max=2)
+    first, second, *others = find_balanced(plan)
+    assert len(plan.list_pinged_nodes()) == 2
+    plan.set_silent_nodes([f"n{first}"])
+    plan.send(nodes=[make_node(second, lacks="VXLAN")])
+    assert len(find_balanced(plan) - {first, second}) == 4
+    assert find_balanced(plan) > set(others)
+
+
+def test_changed_task_or_node_costs_the_same_in_a_large_service(monkeypatch) -> None:
+    def count_work(tasks: int) -> int:
+        plan = plan_large_web("n200", tasks, balanced_tasks_max=4, pinged_nodes_max=4)
+        plan.take_changes()
+        calls, choose_device = [], plan.topology.choose_device
+
+        def record_call(node_id: str, **options: bool) -> str | None:
+            calls.append(node_id)
+            return choose_device(node_id, **options)
+
+        monkeypatch.setattr(plan.topology, "choose_device", record_call)
+        plan.send(removed_task_ids=["t1"], nodes=[make_node(2, mtu=1400)])
+        plan.take_changes()
+        plan.list_pinged_nodes()
+        return len(calls)
+
+    assert count_work(10) == count_work(99)
 
 
 def test_large_fill_keeps_each_address_with_its_slots() -> None:
@@ -202,9 +269,9 @@ def test_large_fill_keeps_each_address_with_its_slots() -> None:
     assert sum(len({element.key[0] for element in step.added}) for step in fill) == 400
 
 
-def draw_assignments(rng: random.Random) -> api.Assignments:
+def draw_routes(rng: random.Random) -> api.Routes:
     """Return a random message. Ids and addresses are few, so that they often collide."""
-    message = api.Assignments(complete=rng.random() < 0.05)
+    message = api.Routes(complete=rng.random() < 0.05)
     for number in (1, 2, 3):
         if message.complete or rng.random() < 0.15:
             odd = [{"mtu": 1400}, {"machine": "m1"}, {"lacks": "VXLAN"}, {"wireguard_key": b""}]
@@ -217,17 +284,21 @@ def draw_assignments(rng: random.Random) -> api.Assignments:
         elif rng.random() < 0.03:
             message.removed_network_ids.append(f"net{number}")
         if rng.random() < 0.2:
-            service = message.ingress.add(service_id=f"s{number}")
+            service = message.services.add(service_id=f"s{number}", service_name="web")
             service.ports.add(published_port=number, target_port=80)
             service.addresses.append(make_link(100 + number, rng.randint(1, 2)))
-            for task in rng.sample(range(5), rng.randint(0, 3)):
-                backend = service.backends.add(task_id=f"t{task}", node_id=f"n{rng.randint(1, 3)}")
-                backend.addresses.append(make_link(task, rng.randint(1, 2)))
-                backend.ready = rng.random() < 0.8
+        elif rng.random() < 0.03:
+            message.removed_service_ids.append(f"s{number}")
+    for task in rng.sample(range(8), rng.randint(0, 3)):
+        backend = message.backends.add(task_id=f"t{task}", node_id=f"n{rng.randint(1, 3)}")
+        backend.service_id, backend.ready = f"s{rng.randint(1, 3)}", rng.random() < 0.8
+        backend.hostname, backend.desired_state = "web", api.TASK_STATE_RUNNING
+        backend.addresses.append(make_link(task, rng.randint(1, 2)))
+    message.removed_task_ids.append(f"t{rng.randrange(16)}")
     return message
 
 
-def change_randomly(plan: Plan, rng: random.Random) -> None:
+def change_randomly(plan: FedPlan, rng: random.Random) -> None:
     task = rng.randrange(5)
     match rng.randrange(8):
         case 0 | 1:
@@ -239,7 +310,7 @@ def change_randomly(plan: Plan, rng: random.Random) -> None:
         case 4:
             plan.set_silent_nodes(rng.sample(["n2", "n3"], rng.randint(0, 2)))
         case _:
-            plan.apply_assignments(draw_assignments(rng))
+            plan.send(draw_routes(rng))
 
 
 def plan_from_scratch(known: Topology) -> set[Fact]:
@@ -247,6 +318,7 @@ def plan_from_scratch(known: Topology) -> set[Fact]:
         *map(known.plan_node, known.nodes),
         *map(known.plan_network, [*known.networks, "local"]),
         *map(known.plan_service, known.services),
+        *map(known.plan_backend, known.backends),
         *map(known.plan_task, known.tasks),
         *map(known.plan_leaving, known.leaving_addresses),
     ]
@@ -273,7 +345,7 @@ def perform_step(kernel: set[Fact], step: Step) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_random_changes_match_a_plan_from_scratch(seed: int) -> None:
-    rng, plan, kernel = random.Random(seed), Plan("n1"), set()
+    rng, plan, kernel = random.Random(seed), FedPlan("n1", balanced_tasks_max=seed + 1), set()
     for _ in range(200):
         for _ in range(rng.randint(1, 3)):
             change_randomly(plan, rng)
@@ -281,24 +353,25 @@ def test_random_changes_match_a_plan_from_scratch(seed: int) -> None:
             perform_step(kernel, step)
         assert kernel == plan.facts == plan_from_scratch(plan.topology)
 
-    plan.apply_assignments(api.Assignments(complete=True))
+    plan.send(complete=True)
     plan.set_leaving([])
     for task_id in list(plan.topology.tasks):
         plan.remove_task(task_id)
-    assert plan.facts == Plan("n1").facts
+    assert plan.facts == FedPlan("n1").facts
     assert not plan._parts_by_input
-    assert not plan._ready_tasks_by_node
+    assert not any([plan._task_count_by_service, plan._backend_by_address, *plan._balanced_nodes])
 
 
 def plan_range(*ranges: tuple[range, str]) -> Plan:
     """Return the plan of a node on which `web` publishes these ranges at these addresses."""
-    plan, service = make_plans()["n1"], make_web(1, 2)
+    plan, web = make_plans()["n1"], make_web(1, 2)
+    (service,) = web.services
     del service.ports[:]
     for numbers, host_ip in ranges:
         service.ports.extend(
             api.PortConfig(published_port=n, target_port=n, host_ip=host_ip) for n in numbers
         )
-    plan.apply_assignments(api.Assignments(ingress=[service]))
+    plan.send(web)
     return plan
 
 

@@ -22,6 +22,7 @@ from swarm.worker.core.network.names import Asker, NameTable
 from swarm.worker.network import dns_messages, dns_upstreams
 from swarm.worker.network.dns_server import DnsServer, answer_locally
 from swarm.worker.network.dns_upstreams import Upstreams, read_upstreams
+from tests.support.routes import RouteFeed, build_routes
 
 PREFIXES = {"front": "10.0.1", "back": "10.0.2", "local": "10.213.0"}
 # Tasks on these networks ask from these addresses. The network `back` is internal.
@@ -36,10 +37,10 @@ def build_addresses(networks, host):
     ]
 
 
-def build_service(name, networks, virtual, ready=(), starting=(), aliases=()):
+def build_service(name, networks, virtual, ready=(), starting=(), aliases=(), **fields):
     """Return a service. The numbers are the last bytes of its addresses and of its tasks'."""
-    return api.IngressService(
-        service_id=name,
+    return build_routes(
+        name,
         service_name=name,
         each_task=virtual is None,
         addresses=build_addresses(networks, virtual) if virtual else (),
@@ -59,13 +60,15 @@ def build_service(name, networks, virtual, ready=(), starting=(), aliases=()):
             )
             for slot, host in enumerate([*ready, *starting], 1)
         ],
+        **fields,
     )
 
 
 @pytest.fixture
 def table():
     table = NameTable()
-    table.set_networks(
+    table.feed = RouteFeed(table.apply_changes)
+    networks = (
         api.Network(id=name, spec={"annotations": {"name": name}, "internal": name == "back"})
         for name in ("front", "back")
     )
@@ -74,7 +77,7 @@ def table():
         build_service("db", ["back"], 3, [21]),
         build_service("many", ["front"], None, [31, 32], [33], aliases=["site"]),
     ]
-    table.update_services(services, complete=True)
+    table.feed.send(*services, networks=networks)
     for host, networks in enumerate([["front"], ["back"], ["front", "back"], ["local"]], 251):
         table.set_asker(Asker(f"t{host}", build_addresses(networks, host)))
     return table
@@ -136,8 +139,9 @@ async def ask(port, name, transport=dns.asyncquery.udp, edns=None):
 async def upstream(monkeypatch):
     """Run a name server on 127.0.0.1 that has 200 addresses for tasks.big.front."""
     outside = NameTable()
-    outside.set_networks([api.Network(id="front", spec={"annotations": {"name": "front"}})])
-    outside.update_services([build_service("big", ["front"], 3, range(10, 210))], complete=True)
+    front = api.Network(id="front", spec={"annotations": {"name": "front"}})
+    big = build_service("big", ["front"], 3, range(10, 210))
+    RouteFeed(outside.apply_changes).send(big, networks=[front])
     async with serve(outside) as port:
         monkeypatch.setattr(dns_upstreams, "UPSTREAM_PORT", port)
         yield port
@@ -180,19 +184,20 @@ def test_address_leads_to_task_name_on_shared_network(table):
 
 
 def test_changed_or_removed_service_loses_its_old_names(table):
-    table.update_services([build_service("web", ["front"], 2, [12])], complete=False)
+    table.feed.send(build_service("web", ["front"], 2, [12]))
     assert look_up(table, BOTH, "tasks.web") == ["10.0.1.12"]
     assert look_up(table, BOTH, "site") == ["10.0.1.31", "10.0.1.32"]
-    table.update_services([api.IngressService(service_id="web")], complete=False)
+    table.feed.send(removed_service_ids=["web"])
     assert look_up(table, BOTH, "web") == "NXDOMAIN"
-    table.update_services([], complete=True)
-    assert not table._records
+    table.feed.send(complete=True)
+    assert not table._service_ids_by_name
+    assert not table._tasks_by_name._tasks_by_key
 
 
 @pytest.mark.parametrize("name", ["tasks.db", "tasks.big.front"], ids=["own", "forwarded"])
 async def test_large_answer_is_truncated_except_over_tcp(table, upstream, name):
     """Old Alpine resolvers use the truncated answer, while others retry over TCP."""
-    table.update_services([build_service("db", ["front"], 3, range(10, 210))], complete=False)
+    table.feed.send(build_service("db", ["front"], 3, range(10, 210)))
     async with serve(table, lambda: ["127.0.0.1"]) as port:
         short, longer = await ask(port, name), await ask(port, name, edns=0)
         whole = await ask(port, name, dns.asyncquery.tcp)
@@ -381,9 +386,8 @@ def test_link_is_a_name_only_for_its_own_task(table):
 def test_own_names_lead_to_the_task_and_its_peers(table):
     front = api.NetworkReference(network_id="front", aliases=["WWW"])
     annotations = {"name": "shop_web", "labels": {COMPOSE_LABEL: "true", STACK_LABEL: "shop"}}
-    web = build_service("web", ["front"], 2, [11, 12], aliases=["www"])
-    web.stack = "shop"
-    table.update_services([web], complete=False)
+    web = build_service("web", ["front"], 2, [11, 12], aliases=["www"], stack="shop")
+    table.feed.send(web)
     spec = api.ServiceSpec(annotations=annotations, replicated={}, task={"networks": [front]})
     set_front_task(table, spec)
     assert look_up(table, FRONT, "shop-web-4") == [FRONT]
@@ -396,7 +400,7 @@ def test_own_names_lead_to_the_task_and_its_peers(table):
 
 def test_alias_of_a_service_wins_over_that_of_its_task(table):
     web = build_service("web", ["front"], 2, [11], aliases=["shop-web-1"])
-    table.update_services([web], complete=False)
+    table.feed.send(web)
     assert look_up(table, FRONT, "shop-web-1") == ["10.0.1.2"]
 
 

@@ -25,6 +25,7 @@ from swarm.worker.network.proxy_commands import Flush
 from swarm.worker.network.task_ports import READY
 from swarm.worker.runtime.port import Endpoint, Port
 from tests.support.inline_proxy import InlineProxy
+from tests.support.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S
 
 LOOPBACK = "127.0.0.1"
@@ -80,22 +81,23 @@ class Node:
     def __init__(self):
         self.warnings = []
         self.ports = NodePorts("n1", LOOPBACK, LOOPBACK, self.warnings.append)
+        self.feed = RouteFeed(self.ports.update_routes)
 
     async def run_task(self, task_id, endpoint, host_port=None):
         port = TaskPort(Port(80), endpoint, host_port)
         return await self.ports.open_task(task_id, [port])
 
     def publish(self, published, backends):
-        service = api.IngressService(
-            service_id="s1",
+        service = build_routes(
+            "s1",
             service_name="web",
             ports=[api.PortConfig(target_port=80, published_port=published)],
             backends=[
-                api.IngressBackend(task_id=task_id, endpoints=endpoints)
+                api.IngressBackend(task_id=task_id, ready=True, endpoints=endpoints)
                 for task_id, endpoints in backends.items()
             ],
         )
-        self.ports.update_services([service], complete=False)
+        self.feed.send(service)
 
     async def close(self):
         await self.ports.close()
@@ -205,7 +207,7 @@ async def test_service_change_does_not_touch_other_ports(nodes, monkeypatch):
         for number in range(1, 101)
     ]
     monkeypatch.setattr(here.ports, "_bind_port", lambda _: ports.bind(LOOPBACK, 0))
-    here.ports.update_services(services, complete=False)
+    here.feed.send(services=services)
     await here.ports._proxy.run_command(Flush(), 10)
     looked_at = set()
 
@@ -215,8 +217,8 @@ async def test_service_change_does_not_touch_other_ports(nodes, monkeypatch):
 
     monkeypatch.setattr(Published, "__hash__", note)
     renamed = api.IngressService(service_id="s1", service_name="new", ports=services[0].ports)
-    here.ports.update_services([renamed], complete=False)
-    here.ports.update_services([api.IngressService(service_id="s2")], complete=False)
+    here.feed.send(services=[renamed])
+    here.feed.send(removed_service_ids=["s2"])
     await here.ports._proxy.run_command(Flush(), 10)
     assert looked_at == {1, 2}
 
@@ -418,36 +420,18 @@ async def test_previous_port_is_reused_if_it_is_free(nodes):
         assert again.port == first.port
 
 
-async def test_new_session_sends_only_changes_to_the_proxy(nodes):
-    here, _ = nodes
-    first, second = (
-        api.IngressService(service_id=key, ports=[api.PortConfig(published_port=free_port())])
-        for key in ("s1", "s2")
-    )
-    here.ports.update_services([first, second], complete=True)
-    commands = here.ports._proxy.commands
-    commands.clear()
-    here.ports.update_services([first, second], complete=True)
-    assert not commands
-    here.ports.update_services([first], complete=True)
-    routes, release = commands
-    assert routes.services == [api.IngressService(service_id="s2")]
-    assert release.published.port == second.ports[0].published_port
-
-
 async def test_node_without_router_uses_port_of_tasks_node(nodes):
     here, _ = nodes
     port = free_port()
-    address = api.NetworkAddress(address="10.0.1.5/24", primary=True)
-    service = api.IngressService(
-        service_id="s1",
+    address = api.NetworkAddress(network_id="ingress", address="10.0.1.5/24", primary=True)
+    service = build_routes(
+        "s1",
         ports=[api.PortConfig(target_port=80, published_port=port)],
         backends=[api.IngressBackend(node_id="n2", ready=True, addresses=[address])],
     )
     async with serving(names_itself("n2"), "127.0.0.9", port):
-        here.ports.update_services([service], complete=True)
-        path = api.DataPath(address="127.0.0.9")
-        here.ports.update_nodes([api.PeerNode(node_id="n2", data_path=path)])
+        here.feed.send(service, networks=[api.Network(id="ingress")])
+        here.feed.send(nodes=[api.PeerNode(node_id="n2", data_path={"address": "127.0.0.9"})])
         assert await ask(port) == "n2"
 
 
@@ -469,13 +453,13 @@ async def real_node(monkeypatch):
 
 async def test_proxy_process_runs_only_while_ports_exist(real_node, monkeypatch):
     monkeypatch.setattr(ports, "IDLE_EXIT_S", 0)
-    real_node.ports.update_services([api.IngressService(service_id="db")], complete=True)
+    real_node.feed.send(build_routes("db"))
     assert real_node.ports._proxy is None
     async with serving(names_itself("a")) as endpoint:
         port = free_port()
         real_node.publish(port, {"a": await real_node.run_task("a", endpoint)})
         assert await ask(port) == "a", "a client waits while the process starts"
-    real_node.ports.update_services([], complete=True)
+    real_node.feed.send(complete=True)
     await real_node.ports.close_task("a", 0, cut=True)
     async with asyncio.timeout(WAIT_S):
         await (await real_node.children.get()).wait()
@@ -499,13 +483,3 @@ async def test_frozen_proxy_delays_no_task_and_loses_no_client(real_node, monkey
         assert await ask(port) == "a"
     (warning,) = real_node.warnings
     assert "exited with status -9" in warning
-
-
-async def test_loopback_endpoint_of_another_machine_is_not_used(inline_proxy):
-    node_ports = NodePorts("n1", LOOPBACK, "192.0.2.1", lambda _: None)
-    endpoints = [api.PortEndpoint(target_port=80, host=LOOPBACK, port=9)]
-    service = api.IngressService(
-        ports=[api.PortConfig(target_port=80, host_ip=LOOPBACK)],
-        backends=[api.IngressBackend(node_id=name, endpoints=endpoints) for name in ("n1", "n2")],
-    )
-    assert [len(task.endpoints) for task in node_ports._adapt_service(service).backends] == [1, 0]

@@ -6,6 +6,7 @@ import socket
 from swarm import api
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.network import ports
+from tests.support.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S
 
 
@@ -28,7 +29,7 @@ async def test_restarting_program_finds_its_port_free(monkeypatch):
         with socket.create_server(("127.0.0.1", 0)) as program:
             number = program.getsockname()[1]
             port = api.PortConfig(published_port=number, target_port=80)
-            node.update_services([api.IngressService(service_id="s", ports=[port])], complete=True)
+            RouteFeed(node.update_routes).send(build_routes("s", ports=[port]))
             assert "is using it" in await read_fault()
             assert unrouted == [Published.of(port)]
         assert "may be restarting" in await read_fault()

@@ -54,12 +54,10 @@ async def test_clients_follow_a_port_to_another_service(node: Node) -> None:
     """Clients switch even if their old tasks keep running behind another published port."""
     blue, green = [{name: await node.run(name, await node.program(name))} for name in "ab"]
     port, other = free_port(), free_port()
-    node.ports.update_services([published("blue", port, blue)], complete=False)
+    node.feed.send(published("blue", port, blue))
     client = node.client(LOOPBACK, port)
     assert await client.ask("1") == "a 1"
-    node.ports.update_services(
-        [published("blue", other, blue), published("green", port, green)], complete=False
-    )
+    node.feed.send(published("blue", other, blue), published("green", port, green))
     assert await client.ask("2") == "b 2"
 
 
