@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import mmap
 import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Coroutine, Mapping, Sequence
+from array import array
+from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
+
+# The parts of an entry in /proc/PID/pagemap.
+_IS_PRESENT = 1 << 63
+_FRAME_MASK = (1 << 55) - 1
 
 
 def run(benchmark: Coroutine[None, None, None]) -> None:
@@ -63,10 +69,12 @@ def stop_process(process: subprocess.Popen[bytes], timeout_s: float = 20.0) -> N
 
 
 def children_of(pid: int) -> list[int]:
+    children: list[int] = []
     with contextlib.suppress(OSError):
-        text = Path(f"/proc/{pid}/task/{pid}/children").read_text()
-        return [int(word) for word in text.split()]
-    return []
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(OSError):
+                children += map(int, (thread / "children").read_text().split())
+    return children
 
 
 def kill(pids: Sequence[int]) -> None:
@@ -90,6 +98,30 @@ def resident_mib(pid: int) -> float:
         pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
     return 0.0
+
+
+def descendants_of(pid: int) -> list[int]:
+    return [each for child in children_of(pid) for each in (child, *descendants_of(child))]
+
+
+def joint_mib(pids: Sequence[int]) -> float:
+    """Return the memory that these processes hold together. This needs root.
+
+    A page counts once, however many of them map it. A sum of RSS would count a shared library for
+    each process, and a sum of PSS would depend on which other programs use that library.
+    """
+    frames = {frame for pid in pids for frame in _resident_frames(pid)}
+    return len(frames) * mmap.PAGESIZE / (1 << 20)
+
+
+def _resident_frames(pid: int) -> Iterator[int]:
+    """Yield the numbers of a process's pages in RAM (Linux, admin-guide/mm/pagemap)."""
+    with Path(f"/proc/{pid}/pagemap").open("rb", buffering=0) as pagemap:
+        for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+            if "[vsyscall]" not in line:
+                start, end = (int(word, 16) // mmap.PAGESIZE for word in line.split()[0].split("-"))
+                entries = array("Q", os.pread(pagemap.fileno(), 8 * (end - start), 8 * start))
+                yield from (entry & _FRAME_MASK for entry in entries if entry & _IS_PRESENT)
 
 
 def reset_peak(pid: int) -> None:

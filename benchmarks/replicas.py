@@ -13,7 +13,7 @@ import argparse
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from benchmarks import engines, processes
@@ -75,13 +75,25 @@ async def _start_node(stack: contextlib.AsyncExitStack, runtime: str) -> Cluster
     return await stack.enter_async_context(cluster)
 
 
-async def _measure_idle(system: str, pids: Sequence[int], report: Report) -> None:
+async def _measure_idle(system: str, daemon_pid: int, report: Report) -> None:
+    """Report the memory and CPU use of a daemon and all the processes that it has started."""
     await asyncio.sleep(_IDLE_S)  # The work of the start must be over.
+    pids = [daemon_pid, *processes.descendants_of(daemon_pid)]
     before_s = processes.cpu_seconds(pids)
     await asyncio.sleep(_IDLE_S)
-    cpu = round(100 * (processes.cpu_seconds(pids) - before_s) / _IDLE_S, 1)
-    memory = sum(map(processes.resident_mib, pids))
-    report.add(Row("an idle node", system, "MiB", [memory], {"% CPU": cpu}))
+    more = {
+        "% CPU": round(100 * (processes.cpu_seconds(pids) - before_s) / _IDLE_S, 1),
+        "processes": len(pids),
+        "sum of RSS": round(sum(map(processes.resident_mib, pids))),
+    }
+    _add_row(Row("an idle node", system, "MiB", [processes.joint_mib(pids)], more), report)
+
+
+def _add_row(row: Row, report: Report) -> None:
+    swarm = report.find_row(row.what, SWARM)
+    if swarm is not None:
+        row.extra["times Docker Swarm"] = round(swarm.median / row.median, 2)
+    report.add(row)
 
 
 async def measure(arguments: argparse.Namespace, report: Report) -> None:
@@ -90,12 +102,12 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
         if "docker" in arguments.on:
             engine = await engines.start_in_swarm_mode(stack)
             systems[SWARM] = lambda replicas: asyncio.to_thread(_docker_swarm, engine, replicas)
-            await _measure_idle(SWARM, engine.pids(), report)
+            await _measure_idle(SWARM, engine.pids()[0], report)
         for runtime in arguments.on:
             cluster, name = await _start_node(stack, runtime), f"ours on {runtime}"
             systems[name] = partial(_time_ours, cluster)
             if runtime == "oci":
-                await _measure_idle(name, cluster.nodes[0].pids(), report)
+                await _measure_idle(name, cluster.nodes[0].pids()[0], report)
         for run in systems.values():
             await run(1)  # This warm-up round is not reported.
         for replicas in arguments.replicas:
@@ -110,13 +122,8 @@ async def _take_turns(
         for name, run in systems.items():
             values[name].append(await run(replicas))
             await asyncio.sleep(_REST_S)
-    what = f"{replicas} replicas running"
     for name, taken in values.items():
-        row = Row(what, name, "s", taken)
-        swarm = report.find_row(what, SWARM)
-        if swarm is not None:
-            row.extra["times Docker Swarm"] = round(swarm.median / row.median, 2)
-        report.add(row)
+        _add_row(Row(f"{replicas} replicas running", name, "s", taken), report)
 
 
 def main() -> None:

@@ -23,6 +23,8 @@ FORMAT = 1
 # The reserve holds the rows of some thousand tasks.
 RESERVE_BYTES = 2 << 20
 _PAGE_BYTES = 4096
+# Rows are read only at the start. SQLite's default cache would keep the whole reserve in memory.
+_CACHED_PAGES = 64
 
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
@@ -46,6 +48,7 @@ class Database:
             self._check_format()
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute("PRAGMA synchronous = FULL")
+            self._connection.execute(f"PRAGMA cache_size = {_CACHED_PAGES}")
             self._connection.execute(
                 "CREATE TABLE IF NOT EXISTS rows (kind TEXT NOT NULL, key TEXT NOT NULL, "
                 "value BLOB NOT NULL, PRIMARY KEY (kind, key)) WITHOUT ROWID"

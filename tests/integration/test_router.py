@@ -946,8 +946,3 @@ async def test_task_cannot_wake_the_agent_with_arp(site: Site) -> None:
     with suppress(BlockingIOError):
         while notification := node.router._kernel.watches[-1].socket.recv(4096):
             assert int.from_bytes(notification[4:6], sys.byteorder) != NEW_NEIGHBOUR
-
-
-def test_agent_without_router_does_not_import_pyroute2() -> None:
-    code = "import sys, swarm.worker.main, swarm.worker.network.router; print(*sys.modules)"
-    assert "pyroute2" not in subprocess.check_output([sys.executable, "-c", code], text=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
@@ -50,8 +49,6 @@ class MonitoredRuntime(Runtime):
     def __init__(self, directory: Path) -> None:
         self._tasks_dir = directory
         self._spawner = Spawner()
-        # Limit concurrent starts to the number of CPUs, because starting a task is CPU-bound.
-        self._starting = asyncio.Semaphore(max(2, os.cpu_count() or 2))
         self._locks: dict[str, asyncio.Lock] = {}
 
     @abstractmethod
@@ -83,13 +80,12 @@ class MonitoredRuntime(Runtime):
             raise RuntimeFailed(f"task {task_id} is not prepared on this node")
         async with self._locks.setdefault(task_id, asyncio.Lock()):
             if task.state() is ContainerState.CREATED:
-                async with self._starting:
-                    try:
-                        if task.read_launch() is None:
-                            task.write_launch(self._launch_record(task))
-                    except OSError as error:
-                        raise RuntimeFailed(f"cannot start the task: {error.strerror}") from None
-                    await self._spawner.launch(task.path)
+                try:
+                    if task.read_launch() is None:
+                        task.write_launch(self._launch_record(task))
+                except OSError as error:
+                    raise RuntimeFailed(f"cannot start the task: {error.strerror}") from None
+                await self._spawner.launch(task.path)
         return await self._wait_started(task)
 
     async def _wait_started(self, task: TaskDir) -> TaskProcess:

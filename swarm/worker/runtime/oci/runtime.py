@@ -144,6 +144,8 @@ class OciRuntime(MonitoredRuntime):
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     spec = await ensure_probe_image(self._images, self._directory)
                     await run_probe(self, f"probe{os.getpid()}", spec)
+                    # A node without tasks needs no spawner. The first task starts a new one.
+                    await self._spawner.close()
                     return await self._read_version()
             except TimeoutError:
                 reasons.append(f"{program} did not start a container within {PROBE_TIMEOUT_S:g} s")
