@@ -2,25 +2,22 @@
 # The set-up and the timing that .ci/run and .ci/extended share. They source this in the checkout.
 
 # A stage that takes longer gets a warning. It doesn't fail, because a busy machine isn't a bug.
-BUDGET_S=600
+BUDGET_S=${BUDGET_S:-600}
 exec </dev/null
 # With this variable, a test that lacks a program fails instead of being skipped.
 export CI=true
 
 # Install everything that the checks and tests need. The gate downloads nothing after this.
 set_up() {
-  local debian conda
+  local debian conda downloads
   "$(deploy/python)" deploy/environment.py --dev
-  .venv/bin/python deploy/ui/vendor.py --install
   { read -ra debian && read -ra conda; } < <(.venv/bin/python -m tests.support.needs)
+  { .venv/bin/python deploy/ui/vendor.py --install && install_conda_packages "${conda[@]}"; } &
+  downloads=$!
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     install_debian_packages "${debian[@]}"
   fi
-  if command -v micromamba >/dev/null; then
-    install_conda_packages "${conda[@]}"
-  else
-    echo "micromamba isn't installed. Tests will fail unless you have: ${conda[*]}" >&2
-  fi
+  wait $downloads
   export PATH="$PATH:$PWD/.venv-tools/bin"
 }
 
@@ -44,7 +41,9 @@ install_debian_packages() (
 
 install_conda_packages() {
   local folder=$PWD/.venv-tools
-  if [ "$(cat "$folder/installed" 2>/dev/null)" != "$*" ]; then
+  if ! command -v micromamba >/dev/null; then
+    echo "micromamba isn't installed. Tests will fail unless you have: $*" >&2
+  elif [ "$(cat "$folder/installed" 2>/dev/null)" != "$*" ]; then
     rm -rf "$folder"
     micromamba create -y -q -p "$folder" -c conda-forge "$@"
     echo "$*" >"$folder/installed"
@@ -55,9 +54,12 @@ pytest() {
   .venv/bin/python -m pytest -n 2 --dist loadgroup --durations 10 "$@"
 }
 
-# Run `run_stage NAME` for each name, even after a failure. Then print the results and the times.
+results=()
+status=0
+
+# Run `run_stage NAME` for each name, even after a failure. Record the results and the times.
 run_stages() {
-  local name code started seconds result results=() status=0
+  local name code started seconds result
   for name; do
     echo "=== $name"
     started=$SECONDS
@@ -69,9 +71,13 @@ run_stages() {
     if [ $code = 0 ]; then result=passed; else result=FAILED status=1; fi
     seconds=$((SECONDS - started))
     result="$name $result in $((seconds / 60)) min $((seconds % 60)) s"
-    [ $seconds -le $BUDGET_S ] || result+=". WARNING: its budget is $((BUDGET_S / 60)) min"
+    [ $seconds -le "$BUDGET_S" ] || result+=". WARNING: its budget is $((BUDGET_S / 60)) min"
     results+=("$result")
   done
+}
+
+# Print the recorded results, and fail if a stage has failed.
+print_results() {
   printf '=== %s\n' "${results[@]}"
   return $status
 }

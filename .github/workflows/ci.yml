@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [checks, integration, e2e]
+        stage: [checks, quick, integration, e2e]
     uses: ./.github/workflows/on-debian.yml
     with:
       command: .ci/run ${{ matrix.stage }}
