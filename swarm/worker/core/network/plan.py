@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Set
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple, TypeVar
 
 from swarm import api
@@ -13,7 +13,7 @@ from swarm.model.scale import Scale
 from swarm.worker.core.network.facts import LOCAL_NETWORK, Fact, identify_fact, strip_prefix
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.routes import RouteChanges, TaskRoute, update_rows
-from swarm.worker.core.network.subsets import NodeRanking
+from swarm.worker.core.network.subsets import NodeRanking, SpareTasks
 from swarm.worker.core.network.topology import LocalTask, Topology, is_routable, name_port
 
 _Row = TypeVar("_Row")
@@ -38,6 +38,7 @@ class Plan:
 
     def __init__(self, node_id: str, scale: Scale) -> None:
         self.topology = Topology(node_id, scale.balanced_tasks_max)
+        self.spares = SpareTasks(self.topology.is_spare)
         self._scale = scale
         self._wanted = _CountedFacts()
         self._facts_by_part: dict[_Part, tuple[Fact, ...]] = {}
@@ -48,12 +49,9 @@ class Plan:
         # The topology has only the services with tasks. The others don't compete for a port.
         self._services_by_id: dict[str, api.IngressService] = {}
         self._task_count_by_service: Counter[str] = Counter()
+        # The nodes with a ready task, and those of them that this node balances over.
+        self._ready_nodes = NodeRanking(node_id)
         self._balanced_nodes = NodeRanking(node_id)
-        self._backend_by_address: dict[str, TaskRoute] = {}
-        # The addresses of tasks that are no longer balanced over, but may still have connections.
-        self._spare_addresses: set[str] = set()
-        # The spare addresses whose tasks may have become unusable.
-        self._unchecked_addresses: set[str] = set()
 
     @property
     def facts(self) -> Set[Fact]:
@@ -67,27 +65,10 @@ class Plan:
         changes, self._wanted.changes = self._wanted.changes, Changes(set(), set())
         return changes
 
-    def take_outdated_addresses(self, dropped: Set[str], added: Set[str]) -> set[str]:
-        """Return the addresses whose connections must be balanced again.
-
-        The arguments are the addresses that have just left and entered the router's balancing. If
-        a task has only made room for another one, it keeps its connections while it is usable.
-        """
-        self._spare_addresses -= added
-        suspects = (dropped - added) | (self._unchecked_addresses & self._spare_addresses)
-        self._unchecked_addresses = set()
-        spare = {
-            address
-            for address in suspects
-            if (task := self._backend_by_address.get(address)) and self.topology.is_spare(task)
-        }
-        self._spare_addresses -= set(suspects)
-        self._spare_addresses |= spare
-        return set(suspects) - spare
-
     def list_pinged_nodes(self) -> list[api.PeerNode]:
-        """Return a limited number of the remote nodes to which this node balances connections."""
-        reachable = filter(self.topology.choose_device, self._balanced_nodes)
+        """Return a limited number of remote nodes with ready tasks, first those that are in use."""
+        others = (node_id for node_id in self._ready_nodes if node_id not in self._balanced_nodes)
+        reachable = filter(self.topology.choose_device, chain(self._balanced_nodes, others))
         return [self.topology.nodes[key] for key in islice(reachable, self._scale.pinged_nodes_max)]
 
     def apply_changes(self, changes: RouteChanges) -> None:
@@ -100,10 +81,12 @@ class Plan:
         update_rows(self._services_by_id, changes.services)
         rows = (*map(known.backends.get, changes.backends), *changes.backends.values())
         service_ids = {*changes.services, *(row.service_id for row in rows if row)}
-        node_ids = self._count_balanced_nodes(service_ids)
+        before = self._count_balanced_nodes(service_ids)
         for task_id, backend in changes.backends.items():
             self._store_backend(task_id, backend)
-        self._balanced_nodes.replace_nodes(node_ids, self._count_balanced_nodes(service_ids))
+        after = self._count_balanced_nodes(service_ids)
+        for node_id in before.keys() | after.keys():
+            self._balanced_nodes.count_node(node_id, after[node_id] - before[node_id])
         for service_id in service_ids:
             has_tasks = service_id in self._task_count_by_service
             service = self._services_by_id.get(service_id) if has_tasks else None
@@ -164,24 +147,25 @@ class Plan:
         old = known.backends.get(task_id)
         for index in (known.ready_by_service, known.ready_by_network, known.starting_by_hostname):
             index.replace_task(old, backend)
+        self.spares.replace_task(old, backend)
         if old is not None:
             self._mark_balancing(old)
-            self._task_count_by_service[old.service_id] -= 1
-            if not self._task_count_by_service[old.service_id]:
-                del self._task_count_by_service[old.service_id]
-            for link in old.links:
-                # The address may already belong to another task.
-                if self._backend_by_address.get(link.ip) == old:
-                    del self._backend_by_address[link.ip]
+            self._count_backend(old, -1)
         if backend is not None:
-            self._task_count_by_service[backend.service_id] += 1
-            self._backend_by_address |= {link.ip: backend for link in backend.links}
+            self._count_backend(backend, +1)
         self._store_row(known.backends, task_id, backend, known.plan_backend)
+
+    def _count_backend(self, backend: TaskRoute, difference: int) -> None:
+        if backend.ready:
+            self._ready_nodes.count_node(backend.node_id, difference)
+        self._task_count_by_service[backend.service_id] += difference
+        if not self._task_count_by_service[backend.service_id]:
+            del self._task_count_by_service[backend.service_id]
 
     def _mark_balancing(self, backend: TaskRoute) -> None:
         """Note that a task may have become usable or unusable."""
         self._dirty.add((self.topology.plan_service, backend.service_id))
-        self._unchecked_addresses |= self._spare_addresses & {link.ip for link in backend.links}
+        self.spares.recheck_task(backend)
 
     def _store_row(
         self, rows: dict[str, _Row], row_id: str, row: _Row | None, planner: _Planner

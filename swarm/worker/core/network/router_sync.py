@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence, Set
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import Element, Fact, Route, is_about_link, steps, strip_prefix
 from swarm.worker.core.network.plan import Changes, Plan
+from swarm.worker.core.network.subsets import SpareTasks
 
 # Netlink doesn't report every external change, so the agent also checks the router periodically.
 REPAIR_PERIOD_S = 300.0
@@ -158,7 +159,7 @@ class RouterSync:
         if self._is_repair:
             self._is_in_sync = True
             self._retry_s, self.last_error = RETRY_MIN_S, ""
-        return _forget_outdated_connections(changes or Changes(set(), set()), self._plan)
+        return _forget_outdated_connections(changes or Changes(set(), set()), self._plan.spares)
 
     def _schedule_retry(self, error: str, now: float) -> list[effects.Effect]:
         self._repair_at = min(self._repair_at, now + self._retry_s)
@@ -175,7 +176,7 @@ def _report_repairs(repairs: Sequence[str]) -> list[effects.Effect]:
     return [effects.Warn(f"The machine's network has changed. Repaired {', '.join(repairs)}.")]
 
 
-def _forget_outdated_connections(changes: Changes, plan: Plan) -> list[effects.Effect]:
+def _forget_outdated_connections(changes: Changes, spares: SpareTasks) -> list[effects.Effect]:
     """Return an effect that deletes the conntrack entries pointing to removed tasks.
 
     The kernel load-balances only the first packet of a flow. Without this cleanup, a busy UDP
@@ -183,7 +184,7 @@ def _forget_outdated_connections(changes: Changes, plan: Plan) -> list[effects.E
     """
     removed, added = changes
     ended = _find_routed_addresses(removed) - _find_routed_addresses(added)
-    addresses = ended | plan.take_outdated_addresses(*map(_find_balanced_addresses, changes))
+    addresses = ended | spares.take_outdated_addresses(*map(_find_balanced_addresses, changes))
     udp_ports = {
         int(fact.key[1])
         for fact in removed | added

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Set
 from typing import Generic, TypeVar
 
 from swarm.worker.core.network.routes import TaskRoute, compute_rank
@@ -41,26 +40,66 @@ class NodeRanking:
 
     def __init__(self, own_node_id: str) -> None:
         self._own_node_id = own_node_id
-        self._count_by_node: Counter[str] = Counter()
+        self._count_by_node: dict[str, int] = {}
         self._ranked: list[tuple[int, str]] = []
+
+    def __contains__(self, node_id: str) -> bool:
+        return node_id in self._count_by_node
 
     def __iter__(self) -> Iterator[str]:
         return (node_id for _, node_id in self._ranked)
 
-    def replace_nodes(self, old: Counter[str], new: Counter[str]) -> None:
-        """Drop the references in `old`, and add those in `new`."""
-        for node_id, count in (old - new).items():
-            self._count_by_node[node_id] -= count
-            if not self._count_by_node[node_id]:
-                del self._count_by_node[node_id]
-                del self._ranked[bisect_left(self._ranked, self._rank_node(node_id))]
-        for node_id, count in (new - old).items():
-            if node_id not in self._count_by_node:
-                insort(self._ranked, self._rank_node(node_id))
-            self._count_by_node[node_id] += count
+    def count_node(self, node_id: str, difference: int) -> None:
+        """Adjust the reference count of a node by `difference`."""
+        old = self._count_by_node.pop(node_id, 0)
+        if new := old + difference:
+            self._count_by_node[node_id] = new
+        if new and not old:
+            insort(self._ranked, self._rank_node(node_id))
+        elif old and not new:
+            del self._ranked[bisect_left(self._ranked, self._rank_node(node_id))]
 
     def _rank_node(self, node_id: str) -> tuple[int, str]:
         return compute_rank(self._own_node_id, node_id), node_id
+
+
+class SpareTasks:
+    """Tracks the tasks that have made room for others, but may still have connections.
+
+    Such a task keeps its connections while `is_spare` returns True for it.
+    """
+
+    def __init__(self, is_spare: Callable[[TaskRoute], bool]) -> None:
+        self._is_spare = is_spare
+        self._task_by_address: dict[str, TaskRoute] = {}
+        self._spare_addresses: set[str] = set()
+        self._unchecked_addresses: set[str] = set()
+
+    def replace_task(self, old: TaskRoute | None, new: TaskRoute | None) -> None:
+        for link in old.links if old else ():
+            # The address may already belong to another task.
+            if self._task_by_address.get(link.ip) == old:
+                del self._task_by_address[link.ip]
+        if new is not None:
+            self._task_by_address |= {link.ip: new for link in new.links}
+
+    def recheck_task(self, task: TaskRoute) -> None:
+        """Note that a task may have become unusable."""
+        self._unchecked_addresses |= self._spare_addresses & {link.ip for link in task.links}
+
+    def take_outdated_addresses(self, dropped: Set[str], added: Set[str]) -> set[str]:
+        """Return the addresses whose connections must be balanced again.
+
+        The arguments are the addresses that have just left and entered the router's balancing.
+        """
+        outdated = {*dropped, *self._unchecked_addresses} - added
+        self._unchecked_addresses.clear()
+        self._spare_addresses -= outdated | added
+        for address in list(outdated):
+            if (task := self._task_by_address.get(address)) and self._is_spare(task):
+                outdated.remove(address)
+                self._spare_addresses.add(address)
+        return outdated
 
 
 def take_first_tasks(

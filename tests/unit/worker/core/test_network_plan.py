@@ -222,7 +222,9 @@ def test_nodes_together_balance_over_all_tasks() -> None:
     for plan in plans:
         assert len(find_balanced(plan)) == 4
         assert find_balanced(plan) == find_balanced(plan, "port_slots")
-        assert {node.number for node in plan.list_pinged_nodes()} == find_balanced(plan)
+        pinged = [node.number for node in plan.list_pinged_nodes()]
+        assert len(pinged) == 12
+        assert set(pinged[:4]) == find_balanced(plan)
         assert all(
             Route(f"10.0.1.{n}/32", f"198.19.0.{n}", "vx0", mtu=1450) in plan.facts
             for n in range(1, 13)
@@ -359,7 +361,7 @@ def test_random_changes_match_a_plan_from_scratch(seed: int) -> None:
         plan.remove_task(task_id)
     assert plan.facts == FedPlan("n1").facts
     assert not plan._parts_by_input
-    assert not any([plan._task_count_by_service, plan._backend_by_address, *plan._balanced_nodes])
+    assert not any([plan._task_count_by_service, *plan._ready_nodes, *plan._balanced_nodes])
 
 
 def plan_range(*ranges: tuple[range, str]) -> Plan:
