@@ -63,11 +63,16 @@ class Agents:
         self.open_channel = open_channel
         self._asking = Background()
 
-    def addresses(self) -> dict[str, str]:
-        """Return the agent address of each ready node that has a valid one, keyed by node id."""
+    def addresses(self, node_ids: Iterable[str] | None = None) -> dict[str, str]:
+        """Return the agent address of each ready node that has a valid one, keyed by node id.
+
+        Without `node_ids`, the result covers all nodes.
+        """
+        store = self._manager.store
+        nodes = store.nodes() if node_ids is None else filter(None, map(store.node, node_ids))
         return {
             node.id: node.description.images.address
-            for node in self._manager.store.nodes()
+            for node in nodes
             if node.status.state == api.NODE_STATE_READY
             and _HOST_AND_PORT.fullmatch(node.description.images.address)
         }
@@ -133,12 +138,13 @@ class Usages:
             for channel in channels.values():
                 await channel.close()
 
-    def _by_node(self, tasks: Iterable[api.Task] | None) -> Mapping[tuple[str, str], list[str]]:
+    def _by_node(self, tasks: Sequence[api.Task] | None) -> Mapping[tuple[str, str], list[str]]:
         """Group task ids by node, keyed by (address, node id).
 
         If `tasks` is None, every node gets an empty list, which requests all of its tasks.
         """
-        places = {node_id: (at, node_id) for node_id, at in self._agents.addresses().items()}
+        node_ids = None if tasks is None else {task.node_id for task in tasks}
+        places = {key: (at, key) for key, at in self._agents.addresses(node_ids).items()}
         if tasks is None:
             return {place: [] for place in places.values()}
         wanted: dict[tuple[str, str], list[str]] = {}
@@ -197,7 +203,7 @@ class NodeVolumes:
             asked = {*request.names, *request.kept_ids}
             return [removal for removal in answer.removals if removal.name in asked]
 
-        answers = await self._agents.ask(self._addresses_of(requests), ask, _VOLUME_TIMEOUT_S)
+        answers = await self._agents.ask(self._agents.addresses(requests), ask, _VOLUME_TIMEOUT_S)
         return [removal for removals in answers.values() for removal in removals]
 
     async def ask_progress(
@@ -211,10 +217,7 @@ class NodeVolumes:
             clamp_message(answer, FROM_NODE)
             return [one for one in answer.transfers if one.activity.isprintable()]
 
-        return await self._agents.ask(self._addresses_of(node_ids), ask, _PROGRESS_TIMEOUT_S)
-
-    def _addresses_of(self, node_ids: Collection[str]) -> dict[str, str]:
-        return {key: at for key, at in self._agents.addresses().items() if key in node_ids}
+        return await self._agents.ask(self._agents.addresses(node_ids), ask, _PROGRESS_TIMEOUT_S)
 
 
 async def measure_disks(agents: Agents) -> dict[str, api.NodeDiskUsage]:
@@ -232,8 +235,7 @@ async def examine_networks(
     agents: Agents, nodes: Iterable[api.Node]
 ) -> dict[str, api.ExamineNetworkResponse]:
     """Ask the nodes to test their network connectivity. Return the reports, keyed by node id."""
-    routed = {node.id for node in nodes if has_networks(node.description.data_path)}
-    addresses = {key: address for key, address in agents.addresses().items() if key in routed}
+    addresses = agents.addresses(n.id for n in nodes if has_networks(n.description.data_path))
     request = api.ExamineNetworkRequest(node_ids=addresses)
 
     async def ask(channel: grpc.aio.Channel, _node_id: str) -> api.ExamineNetworkResponse:

@@ -111,9 +111,11 @@ CHANGES_KEPT_BYTES_MAX = 128 << 20
 # The store's size is capped because every manager keeps it in memory. A fixed overhead is added to
 # each row's size to account for Python objects and indexes.
 STORE_BYTES_MAX = 1 << 30
+# A large cluster may store this much for each node instead. That is 30 tasks with a full history.
+STORE_BYTES_PER_NODE_MAX = 512 << 10
 ROW_OVERHEAD_BYTES = 2 << 10
-# The largest size that we have benchmarked, without networks or ports (docs/about/speed.md).
-TASKS_MAX = 100_000
+# The largest size that we have benchmarked (docs/about/speed.md).
+TASKS_MAX = 300_000
 # The number of tasks per node is capped, because the leader checks all of a node's tasks whenever
 # that node changes.
 TASKS_PER_NODE_MAX = 2_000
@@ -123,7 +125,7 @@ PLANNED_CHANGES_MAX = 100_000
 # The maximum total size of the config data included in a list response.
 LISTED_DATA_BYTES_MAX = 16 << 20
 # A list of tasks repeats the service's spec for every task. This limit on the copies leaves room
-# for 100,000 tasks with a spec of 2.6 KiB.
+# for 100,000 tasks with a spec of 2.6 KiB, or 300,000 with one of 0.8 KiB.
 LISTED_SPECS_BYTES_MAX = 256 << 20
 # The number of retained snapshots is capped because each is as large as the whole store.
 SNAPSHOTS_KEPT_MAX = 100
@@ -137,7 +139,7 @@ NAME_LENGTH_MAX = 63
 
 # The number of networks is capped because every agent receives the full list, and each new network
 # is checked against all existing ones.
-NETWORKS_MAX = 2_000
+NETWORKS_MAX = 5_000
 # A network's auxiliary addresses are capped because they are parsed for each allocation.
 AUX_ADDRESSES_MAX = 64
 # Networks per service are capped because each one adds a network interface to every task.

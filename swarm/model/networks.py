@@ -202,6 +202,13 @@ def parse_subnet(text: str) -> ipaddress.IPv4Network | None:
         return None
 
 
+@lru_cache(maxsize=4 * NETWORKS_MAX)
+def span_of(text: str) -> tuple[int, int] | None:
+    """Return a subnet's first and last address as numbers, or None if it isn't valid IPv4."""
+    subnet = parse_subnet(text)
+    return (int(subnet[0]), int(subnet[-1])) if subnet is not None else None
+
+
 def parse_route(text: str) -> ipaddress.IPv4Network | None:
     """Return a route's destination, or None if it is invalid or stands for the whole internet."""
     route = parse_subnet(text)

@@ -130,7 +130,7 @@ class ContainerMethods(ImageMethods):
             await self.read(context)
         node_id = objects.require(self.store, api.Task, task_id).node_id
         unreachable = FailedPrecondition(f"Task {task_id} is not on a node that can be reached.")
-        address = self.agents.addresses().get(node_id)
+        address = self.agents.addresses([node_id]).get(node_id)
         if address is None:
             raise unreachable
         async with self.agents.open_channel(address, node_id) as channel:

@@ -11,6 +11,7 @@ from swarm.manager.api.views import service_view
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
 from swarm.manager.core.store import Ids, redacted
+from swarm.manager.core.store.kinds import by_port_fault
 from swarm.manager.core.validate import resolve, service
 from swarm.manager.core.validate.node_support import why_no_network
 from swarm.model.autoscaling import warn_of_ignored_count
@@ -54,8 +55,8 @@ class ServiceMethods(ControlRequests):
                 is_met = await asyncio.to_thread(any, map(demand.meets_constraints, nodes))
                 answer.service.constraints_unmet = not is_met
         if found.ports:
-            faults = await asyncio.to_thread(describe_port_faults, list(store.nodes()), found.id)
-            answer.service.port_faults.extend(faults)
+            faulty = store.find(api.Node, by_port_fault, found.id)
+            answer.service.port_faults.extend(describe_port_faults(faulty, found.id))
         return answer
 
     async def ServiceHistory(

@@ -97,11 +97,10 @@ def _is_left_as_is(task: api.Task, view: View) -> bool:
 
 def cluster_view(cluster: api.Cluster, core: ManagerCore) -> api.ClusterView:
     leader = core.store.member(core.leader)
-    nodes = list(core.store.nodes())
     return api.ClusterView(
         cluster=redacted(cluster),
-        managers=sum(node.role == api.NODE_ROLE_MANAGER for node in nodes),
-        nodes=len(nodes),
+        managers=len(core.store.manager_nodes()),
+        nodes=core.store.nodes_total,
         leader_node_id=leader.node_id if leader is not None else "",
     )
 

@@ -18,6 +18,8 @@ _TURN_S = 0.003
 # Drills that nobody has typed take at most a hundredth of the time.
 _DRILL_PAUSE_FACTOR = 100
 _DRILL_PAUSE_MIN_S = 5.0
+# A drill copies all tasks for each node. This many copies take about a quarter of an hour.
+_DRILLED_TASKS_MAX = 5_000_000
 
 
 class ProblemMonitor:
@@ -43,8 +45,13 @@ class ProblemMonitor:
             return self._tracker.list_problems()
 
     def get_drill(self) -> api.DrillResponse | None:
-        """Return the latest drill, and start another one if the cluster has changed since."""
+        """Return the latest drill, and start another one if the cluster has changed since.
+
+        Return None if there is none yet, or if the cluster is too large for it.
+        """
         store = self._manager.store
+        if store.nodes_total * len(store.tasks()) > _DRILLED_TASKS_MAX:
+            return None
         if store.store_version != self._drilled_version and time.monotonic() >= self._drill_at:
             self._drilled_version, self._drill_at = store.store_version, float("inf")
             self._background.spawn(self._run_drill())

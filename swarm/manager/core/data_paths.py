@@ -11,7 +11,7 @@ from ipaddress import IPv6Address, ip_address
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.limits import PORT_MAX
-from swarm.model.networks import fill_settings
+from swarm.model.networks import NODE_NUMBER_MAX, fill_settings
 
 # The minimum MTU is the 576 bytes that IPv4 requires plus 130 for VXLAN, WireGuard and IPv6.
 _MTU_MIN = 706
@@ -67,7 +67,7 @@ def _invalid_field(path: api.DataPath) -> str:
     return "" if _MACHINE.fullmatch(path.machine) else "machine id"
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=NODE_NUMBER_MAX)
 def _is_unicast(text: str) -> bool:
     """Return True if the string is a unicast IP address in canonical form."""
     try:

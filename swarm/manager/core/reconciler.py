@@ -41,6 +41,7 @@ from swarm.manager.core.root_rotation import end_rotation
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
+from swarm.manager.core.store.kinds import Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.transfers.agenda import Agenda
 from swarm.manager.core.volumes.holds import hold_on
@@ -71,7 +72,7 @@ class Budget:
     slots: int = 150
     # A pass ends after this many exceptions, because each one causes a scan of all nodes.
     failures: int = 20
-    # A new leader loads existing tasks into the scheduler in batches of this size.
+    # A new leader loads existing nodes, services and tasks in batches of this size.
     counted: int = 2_000
     # The maximum number of changes per Raft log entry. A transaction is never split.
     entry_changes: int = BATCH_CHANGES_MAX
@@ -147,8 +148,8 @@ class Reconciler:
         # The monotonic time of the next Raft membership check. -inf means immediately.
         self._members_at: float | None = None
         self._orphans = node_rules.OrphanTimers()
-        # The ids of the tasks that a new leader still has to load into its scheduler.
-        self._unloaded: Iterator[str] | None = None
+        # The remaining steps in which a new leader loads the store's rows.
+        self._loading: Iterator[None] | None = None
         # Wall time minus monotonic time at the last check, used to detect clock jumps.
         self._clock_ahead_ns: int | None = None
         self._in_flight = 0
@@ -158,31 +159,55 @@ class Reconciler:
     def start(self, view: View, now: float) -> None:
         """Build the reconciler's state from the store at the start of a term.
 
-        Pending work comes from the store's indexes. Resource usage is counted in batches during the
-        first calls to `handle`.
+        Pending work comes from the store's indexes. A large cluster's rows are loaded in batches
+        during the first calls to `handle`.
         """
         self.liveness.start(view, now)
         self._image_placement.start(view)
         self._recorder.start(view)
         self._transfers.start(view)
         self._members_at = float("-inf")
-        for node in view.nodes():
-            self._membership.node_changed(node.id, node)
-            with self._quarantine.guard(api.TABLE_NODE, node.id):
-                self._scheduler.nodes.put_node(node, (), view)
-                self._orphans.track_node(node)
-                self._rebalancer.track_node(node, now)
-                self._quarantine.retry_marked(node)
-        for service in view.services():
+        self._loading = self._load_rows(view, now)
+        self._load_batch()
+
+    def _load_batch(self) -> bool:
+        """Load the next rows after an election. Return True if more may be left."""
+        steps = islice(self._loading or (), self._budget.counted)
+        if sum(1 for _ in steps) < self._budget.counted:
+            self._loading = None
+        return self._loading is not None
+
+    def _load_rows(self, view: View, now: float) -> Iterator[None]:
+        """Load the nodes, the services and then the tasks. Yield after each of them."""
+        for node in _current_rows(view, api.Node):
+            self._start_node(node, view, now)
+            yield
+        for service in _current_rows(view, api.Service):
             with self._quarantine.guard(api.TABLE_SERVICE, service.id):
                 self._start_service(service, view)
+            yield
         self._work_queue.add_dirty(view)
         for service_id in self._dependents.values_by_id:
             self._work_queue.add_service(service_id)
         for node in view.nodes_not_ready():
             self._queue_node_slots(node.id, view)
-        self._prune = dict.fromkeys(view.services_to_prune())
-        self._unloaded = iter([task.id for task in view.tasks()])
+        self._prune.update(dict.fromkeys(view.services_to_prune()))
+        for task in _current_rows(view, api.Task):
+            with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
+                self._load_task(task, view)
+            yield
+        for info in self._scheduler.nodes:
+            with self._quarantine.guard(api.TABLE_NODE, info.node.id):
+                if info.is_overcommitted or info.is_blocked:
+                    self._queue_node_slots(info.node.id, view)
+
+    def _start_node(self, node: api.Node, view: View, now: float) -> None:
+        self._membership.node_changed(node.id, node)
+        with self._quarantine.guard(api.TABLE_NODE, node.id):
+            self._scheduler.nodes.put_node(node, (), view)
+            self._orphans.track_node(node)
+            self._rebalancer.track_node(node, now)
+            self._quarantine.retry_marked(node)
 
     def _start_service(self, service: api.Service, view: View) -> None:
         self._index_service(service.id, view)
@@ -224,7 +249,7 @@ class Reconciler:
         Return None if the node is in quarantine, or if a new leader is still counting the tasks.
         """
         info = self._scheduler.nodes.get(node_id)
-        if info is None or self._unloaded is not None:
+        if info is None or self._loading is not None:
             return None
         capacity = info.node.description.resources
         return api.Resources(
@@ -268,7 +293,7 @@ class Reconciler:
         for change in changes:
             self._ingest_change(change, view, now)
         output = ReconcilerOutput()
-        if self._unloaded is not None and self._load_tasks(self._unloaded, view):
+        if self._loading is not None and self._load_batch():
             output.next_wakeup = now
             return output
         if view.cluster() is None:
@@ -474,21 +499,6 @@ class Reconciler:
         for service_id in self._global_services:
             self._work_queue.add_slot(slot_on(service_id, node_id))
 
-    def _load_tasks(self, task_ids: Iterator[str], view: View) -> bool:
-        """Load the next batch of tasks after an election. Return False when all are loaded."""
-        batch = list(islice(task_ids, self._budget.counted))
-        for task in filter(None, map(view.task, batch)):
-            with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
-                self._load_task(task, view)
-        if batch:
-            return True
-        self._unloaded = None
-        for info in self._scheduler.nodes:
-            with self._quarantine.guard(api.TABLE_NODE, info.node.id):
-                if info.is_overcommitted or info.is_blocked:
-                    self._queue_node_slots(info.node.id, view)
-        return False
-
     def _load_task(self, task: api.Task, view: View) -> None:
         self._scheduler.task_changed(task, view)
         self._recorder.load_task(task)
@@ -657,6 +667,11 @@ class Reconciler:
             move_at = self._rebalancer.next_wakeup(view, len(self._scheduler.nodes), now)
             times += [at for at in (move_at, self.autoscaler.next_wakeup(now)) if at is not None]
         return max(now, min(times)) if times else None
+
+
+def _current_rows(view: View, row_type: type[Row]) -> Iterator[Row]:
+    """Yield the rows that exist now, each as it is when its turn has come."""
+    return filter(None, (view.get(row_type, row.id) for row in list(view.rows(row_type))))
 
 
 def _touched_rows(transaction: api.Transaction) -> Iterator[StoreObject]:

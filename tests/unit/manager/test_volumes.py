@@ -111,7 +111,7 @@ async def test_node_reached_late_is_not_asked_to_remove_volumes(
     """A delayed removal is skipped, because a service may have started to use the volume."""
 
     class Busy:
-        def addresses(self) -> dict[str, str]:
+        def addresses(self, _node_ids: object) -> dict[str, str]:
             return {"n1": "127.0.0.1:1", "n2": "127.0.0.1:1"}
 
         async def ask(self, addresses: Mapping[str, str], call: Any, within_s: float) -> Any:

@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.store import View
 from swarm.manager.core.store.ids import id_from_number
+from swarm.manager.core.store.kinds import by_address_block, by_route
 from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import TASKS_MAX
 from swarm.model.networks import (
@@ -18,7 +19,7 @@ from swarm.model.networks import (
     ROUTER_SUBNET,
     fill_settings,
     parse_route,
-    parse_subnet,
+    span_of,
 )
 
 # Maps each reserved IP range to its purpose. Networks must not overlap these ranges.
@@ -33,6 +34,8 @@ RESERVED_RANGES = {
 # These ranges are used if the nodes have routes to all of the default pool.
 _SPARE_POOLS = ("172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")
 _INGRESS_LENGTH = 16
+# A subnet of at least this size contains a node's address only if it contains its whole block.
+_BLOCK_LENGTH = 24
 # If the nodes' routes leave no room, workers' routes that are wider than this are ignored first.
 _NARROW_ROUTE_LENGTH = 16
 
@@ -40,7 +43,7 @@ _NARROW_ROUTE_LENGTH = 16
 def default_ingress(cluster_id: str, routes: Iterable[str] = ()) -> api.Network:
     """Return the ingress network that a cluster starts with. `routes` are its first node's."""
     digest = hashlib.sha256(f"{cluster_id}:{INGRESS_NAME}".encode()).digest()
-    subnet = _find_ingress_subnet([*_parse_subnets(RESERVED_RANGES), *_parse_routes(routes)])
+    subnet = _find_ingress_subnet([*RESERVED_RANGES, *_select_routes(routes)])
     return api.Network(
         id=id_from_number(int.from_bytes(digest[:16])),
         spec=api.NetworkSpec(annotations=api.Annotations(name=INGRESS_NAME), ingress=True),
@@ -53,7 +56,7 @@ def pick_ingress_subnet(view: View) -> IPv4Network:
     """Return the subnet for a new ingress network."""
     networks = (row.subnet for row in view.rows(api.Network))
     routes = next(_list_route_sets(view))
-    return _find_ingress_subnet([*_parse_subnets([*RESERVED_RANGES, *networks]), *routes])
+    return _find_ingress_subnet([*RESERVED_RANGES, *networks, *routes])
 
 
 def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Network:
@@ -66,7 +69,7 @@ def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Netw
     addresses_min = sum(2 + 2 * (most_replicas(spec) or nodes) for spec in members)
     settings = fill_settings((view.cluster() or api.Cluster()).network)
     length = min(settings.subnet_length, 32 - min(addresses_min, TASKS_MAX).bit_length())
-    taken = list(_taken_ranges(view))
+    taken = list(_taken_ranges(view, length))
     for routes in _list_route_sets(view):
         if subnet := _find_free(_list_pools(settings), length, [*taken, *routes]):
             return subnet
@@ -78,7 +81,7 @@ def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Netw
 
 def find_hidden_pool(settings: api.NetworkSettings, routes: Iterable[str]) -> str | None:
     """Return a pool that the user chose and in which the routes leave no room, or None."""
-    taken = _parse_routes(routes)
+    taken = _select_routes(routes)
     pools = () if _has_default_pool(settings) else settings.address_pools
     return next((p for p in pools if not _find_free([p], settings.subnet_length, taken)), None)
 
@@ -91,34 +94,28 @@ def _list_pools(settings: api.NetworkSettings) -> list[str]:
     return [*settings.address_pools, *(_SPARE_POOLS if _has_default_pool(settings) else ())]
 
 
-def _list_route_sets(view: View) -> Iterator[list[IPv4Network]]:
+def _list_route_sets(view: View) -> Iterator[list[str]]:
     """Yield the routes to avoid, and then ever fewer of them.
 
     Workers aren't trusted, so their routes must never keep the cluster from creating networks.
     """
-    of_managers: set[str] = set()
-    of_workers: set[str] = set()
-    for node in view.nodes():
-        is_manager = node.role == api.NODE_ROLE_MANAGER
-        (of_managers if is_manager else of_workers).update(node.description.routes)
-    trusted, others = _parse_routes(of_managers), _parse_routes(of_workers)
-    yield trusted + others
-    yield trusted + [route for route in others if route.prefixlen >= _NARROW_ROUTE_LENGTH]
+    trusted = _select_routes(route for node in view.manager_nodes() for route in by_route(node))
+    routes = view.index_keys(api.Node, by_route)
+    yield _select_routes(routes)
+    yield trusted + _select_routes(routes, _NARROW_ROUTE_LENGTH)
     yield trusted
 
 
-def _find_ingress_subnet(taken: Sequence[IPv4Network]) -> IPv4Network:
+def _find_ingress_subnet(taken: Sequence[str]) -> IPv4Network:
     # The last spare pool comes first, because Docker's own bridges soon fill the others.
     pools = (INGRESS_SUBNET, *reversed(_SPARE_POOLS), DEFAULT_ADDRESS_POOL)
     return _find_free(pools, _INGRESS_LENGTH, taken) or IPv4Network(INGRESS_SUBNET)
 
 
-def _find_free(
-    pools: Iterable[str], length: int, taken: Iterable[IPv4Network]
-) -> IPv4Network | None:
+def _find_free(pools: Iterable[str], length: int, taken: Iterable[str]) -> IPv4Network | None:
     """Return the pools' first subnet with this prefix length that overlaps nothing in `taken`."""
     size = 1 << (32 - length)
-    spans = sorted((int(each.network_address), int(each.broadcast_address)) for each in taken)
+    spans = sorted(filter(None, map(span_of, taken)))
     for pool in map(IPv4Network, pools):
         start = int(pool.network_address)
         for first, last in spans:
@@ -129,19 +126,21 @@ def _find_free(
     return None
 
 
-def _taken_ranges(view: View) -> Iterator[IPv4Network]:
-    texts = [*RESERVED_RANGES, INGRESS_SUBNET, *(row.subnet for row in view.rows(api.Network))]
+def _taken_ranges(view: View, length: int) -> Iterator[str]:
+    """Yield the ranges that a new subnet with this prefix length must not overlap."""
+    yield from (*RESERVED_RANGES, INGRESS_SUBNET, *view.addresses.subnets_in_use())
+    yield from (row.subnet for row in view.rows(api.Network))
+    if length <= _BLOCK_LENGTH:
+        yield from view.index_keys(api.Node, by_address_block)
+        return
     for node in view.nodes():
         # Treat each address as a single host (/32). Otherwise a node could block a whole address
         # pool by reporting a subnet as its address.
-        texts += [f"{node.status.address}/32", f"{node.description.data_path.address}/32"]
-    yield from _parse_subnets(texts)
-    yield from view.addresses.subnets_in_use()
+        yield from (f"{node.status.address}/32", f"{node.description.data_path.address}/32")
 
 
-def _parse_subnets(texts: Iterable[str]) -> list[IPv4Network]:
-    return list(filter(None, map(parse_subnet, texts)))
-
-
-def _parse_routes(texts: Iterable[str]) -> list[IPv4Network]:
-    return list(filter(None, map(parse_route, texts)))
+def _select_routes(texts: Iterable[str], length_min: int = 0) -> list[str]:
+    """Return the routes that name a network, and whose prefix has at least this length."""
+    return [
+        text for text in texts if (route := parse_route(text)) and route.prefixlen >= length_min
+    ]

@@ -9,11 +9,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 from itertools import chain, islice
+from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.orchestrator.image_placement import serves_images
-from swarm.manager.core.store import Store, View
-from swarm.manager.core.store.kinds import by_image, by_involved_node
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_held_image, by_image, by_involved_node
 from swarm.manager.core.volumes.groups import group_of
 from swarm.model.reference import image_key
 from swarm.model.tasks import is_terminal
@@ -27,31 +28,29 @@ _CANDIDATES_MAX = 4 * PEERS_MAX
 # For the same reason, only this many tasks are searched for nodes that have pulled an image.
 _TASKS_MAX = 1_000
 
+_Node = TypeVar("_Node", api.Node, str)
+
 
 class ImagePeers:
-    """Tracks which nodes have or are downloading each image. Times are monotonic seconds."""
+    """Tracks which nodes are downloading each image. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         # Maps each image digest to the nodes that requested it and when, oldest request first.
         self._downloaders: dict[str, dict[str, float]] = {}
-        # Caches the nodes that have each requested image, as of `_store_version`.
-        self._holders: dict[str, dict[str, None]] = {}
-        self._store_version = 0
 
     def find_peers(
-        self, image: api.Image, node_id: str, store: Store, now: float
+        self, image: api.Image, node_id: str, view: View, now: float
     ) -> list[api.ImagePeerAddress]:
         """Record that a node is downloading an image, and return peers to download it from."""
         self._forget_old(now)
         downloaders = self._downloaders.setdefault(image.id, {})
         downloaders.pop(node_id, None)
-        others = [
-            other for other in self._nodes_with(image.id, store) | downloaders if other != node_id
-        ]
+        holders = _sample(list(view.find(api.Node, by_held_image, image.id)), node_id)
+        others = {*(node.id for node in holders), *_sample(list(downloaders), node_id)} - {node_id}
         downloaders[node_id] = now
         peers: list[api.ImagePeerAddress] = []
-        for other in _sample_nodes(others, node_id):
-            node = store.node(other)
+        for other in sorted(others, key=lambda other: _hash_pair(node_id, other)):
+            node = view.node(other)
             if node is not None and serves_images(node):
                 address = node.description.images.address
                 peers.append(api.ImagePeerAddress(node_id=other, address=address))
@@ -63,26 +62,6 @@ class ImagePeers:
                 del downloaders[next(iter(downloaders))]
             if not downloaders:
                 del self._downloaders[digest]
-                self._holders.pop(digest, None)
-
-    def _nodes_with(self, digest: str, store: Store) -> dict[str, None]:
-        """Return the nodes that have an image, using an incrementally updated cache."""
-        changes = store.changes_since(self._store_version)
-        self._store_version = store.store_version
-        if changes is None:
-            self._holders.clear()
-        for change in changes or ():
-            row = change.row
-            if isinstance(row, api.Node):
-                for wanted, nodes in self._holders.items():
-                    nodes.pop(row.id, None)
-                    if change.new is not None and wanted in row.description.images.digests:
-                        nodes[row.id] = None
-        if digest not in self._holders:
-            self._holders[digest] = {
-                node.id: None for node in store.nodes() if digest in node.description.images.digests
-            }
-        return self._holders[digest]
 
 
 def has_task_with(view: View, node_id: str, reference: str) -> bool:
@@ -136,15 +115,15 @@ def find_pull_peers(view: View, node_id: str, reference: str) -> list[api.ImageP
     return list(islice(peers, PEERS_MAX))
 
 
-def _sample_nodes(nodes: Sequence[str], asker: str) -> list[str]:
+def _sample(nodes: Sequence[_Node], asker: str) -> Sequence[_Node]:
     """Return a pseudo-random sample of nodes, seeded by the requesting node's id.
 
     Giving each node different peers lets an image spread through the cluster in a few hops.
     """
-    if len(nodes) > _CANDIDATES_MAX:
-        drawn = (_hash_pair(asker, str(number)) for number in range(_CANDIDATES_MAX))
-        nodes = [nodes[int.from_bytes(weight[:8], "big") % len(nodes)] for weight in drawn]
-    return sorted(dict.fromkeys(nodes), key=lambda node: _hash_pair(asker, node))
+    if len(nodes) <= _CANDIDATES_MAX:
+        return nodes
+    drawn = (_hash_pair(asker, str(number)) for number in range(_CANDIDATES_MAX))
+    return [nodes[int.from_bytes(weight[:8], "big") % len(nodes)] for weight in drawn]
 
 
 def _hash_pair(asker: str, peer: str) -> bytes:

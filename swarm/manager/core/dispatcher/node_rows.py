@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.dispatcher.liveness import Transition
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
+from swarm.manager.core.store.kinds import by_wireguard_key
 from swarm.model.messages import copy_with
 
 
@@ -91,7 +92,7 @@ def _drop_copied_key(draft: Draft, node: api.Node, reported: api.DataPath) -> No
     """
     key = reported.wireguard_key
     is_new = key and key != node.description.data_path.wireguard_key
-    if is_new and any(key == other.description.data_path.wireguard_key for other in draft.nodes()):
+    if is_new and draft.find(api.Node, by_wireguard_key, key):
         reported.ClearField("wireguard_key")
 
 

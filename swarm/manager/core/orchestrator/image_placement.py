@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, StoreChange, View
+from swarm.manager.core.store.kinds import by_held_image
 from swarm.model.conditions import is_blocked
 from swarm.model.messages import copy_with
 
 COPIES = 2
+# Ranking this many nodes for an image takes less than a millisecond.
+_CANDIDATES_MAX = 200
 
 
 class ImagePlacement:
@@ -50,27 +54,36 @@ class ImagePlacement:
         self._dirty[image_id] = None
 
     def place_images(self, draft: Draft) -> None:
-        if not self._dirty:
-            return
-        nodes = {node.id: node for node in draft.nodes() if serves_images(node)}
         for image_id in self._dirty:
             if not self._quarantine.contains(api.TABLE_IMAGE, image_id):
                 with self._quarantine.guard(api.TABLE_IMAGE, image_id):
-                    self._place_image(draft, image_id, nodes)
+                    self._place_image(draft, image_id)
         self._dirty.clear()
 
-    def _place_image(self, draft: Draft, image_id: str, nodes: Mapping[str, api.Node]) -> None:
+    def _place_image(self, draft: Draft, image_id: str) -> None:
         image = draft.image(image_id)
         if image is None:
             self._under_replicated.pop(image_id, None)
             return
-        node_ids = choose_nodes(image, nodes)
+        node_ids = choose_nodes(image, _find_candidates(draft, image))
         if len(node_ids) < COPIES:
             self._under_replicated[image_id] = None
         if node_ids and node_ids != list(image.keeper_node_ids):
             changed = copy_with(image)
             changed.keeper_node_ids[:] = node_ids
             draft.replace(changed)
+
+
+def _find_candidates(view: View, image: api.Image) -> dict[str, api.Node]:
+    """Return the nodes that keep the image, and samples of the others if it needs more."""
+    nodes = [n for n in map(view.node, image.keeper_node_ids) if n and serves_images(n)]
+    if len(nodes) < COPIES:
+        everywhere = list(view.nodes())
+        start = int.from_bytes(hashlib.sha256(image.id.encode()).digest()) % (len(everywhere) or 1)
+        holders = view.find(api.Node, by_held_image, image.id)
+        for others in (holders, everywhere[start:] + everywhere[:start]):
+            nodes += islice(filter(serves_images, others), _CANDIDATES_MAX)
+    return {node.id: node for node in nodes}
 
 
 def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:

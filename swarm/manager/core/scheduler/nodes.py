@@ -406,10 +406,10 @@ class NodeSet:
         return self.claim_for(view, task.service_id, task.revision, active=active)
 
 
-def count_nodes(view: View) -> NodeSet:
-    """Build the scheduler's view of nodes and reservations, skipping quarantined nodes."""
+def count_nodes(view: View, only: Iterable[api.Node] | None = None) -> NodeSet:
+    """Build the scheduler's view of all nodes or `only` some, skipping quarantined nodes."""
     nodes = NodeSet()
-    for node in view.nodes():
+    for node in view.nodes() if only is None else only:
         if not node.HasField("quarantine"):
             nodes.put_node(node, view.tasks_of_node(node.id), view)
     return nodes

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from ipaddress import IPv4Network
 
 from swarm import api
 from swarm.manager.core.store.task_counts import add_count
-from swarm.model.networks import ip_of, parse_subnet
+from swarm.model.networks import ip_of, span_of
 from swarm.model.tasks import is_terminal
 
 
@@ -78,10 +77,10 @@ class AddressIndex:
         in_base = self._base.count_taken(network_id) if self._base is not None else 0
         return in_base + self.count_by_network.get(network_id, 0)
 
-    def subnets_in_use(self) -> list[IPv4Network]:
-        """Return the subnets that have addresses in use, including those of deleted networks."""
+    def subnets_in_use(self) -> list[str]:
+        """Return an address with its prefix length for each network in use, even a deleted one."""
         in_base = self._base.subnets_in_use() if self._base is not None else []
-        return [*in_base, *filter(None, map(parse_subnet, self._sample_by_network.values()))]
+        return [*in_base, *self._sample_by_network.values()]
 
     def _count_use(self, users_by_ip: dict[str, int], ip: str, sign: int) -> None:
         users = add_count(users_by_ip, ip, sign)
@@ -97,8 +96,10 @@ class AddressIndex:
 
 
 def subnets_overlap(one: str, other: str) -> bool:
-    first, second = parse_subnet(one), parse_subnet(other)
-    return first is not None and second is not None and first.overlaps(second)
+    first, second = span_of(one), span_of(other)
+    if first is None or second is None:
+        return False
+    return first[0] <= second[1] and second[0] <= first[1]
 
 
 def network_conflict(network: api.Network, others: Iterable[api.Network]) -> str | None:

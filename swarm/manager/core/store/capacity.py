@@ -3,7 +3,13 @@
 from swarm import api
 from swarm.manager.core.store.dirty_services import tasks_of
 from swarm.manager.core.store.store import Store
-from swarm.model.limits import STORE_BYTES_MAX, TASKS_MAX, TASKS_PER_NODE_MAX, TRANSACTION_BYTES_MAX
+from swarm.model.limits import (
+    STORE_BYTES_MAX,
+    STORE_BYTES_PER_NODE_MAX,
+    TASKS_MAX,
+    TASKS_PER_NODE_MAX,
+    TRANSACTION_BYTES_MAX,
+)
 
 
 def check_capacity(store: Store, transaction: api.Transaction) -> str | None:
@@ -15,10 +21,11 @@ def check_capacity(store: Store, transaction: api.Transaction) -> str | None:
             f"at most {TRANSACTION_BYTES_MAX / (1 << 20):.1f} MiB."
         )
     created = [change.create for change in transaction.changes if change.HasField("create")]
-    if created and store.size + size > STORE_BYTES_MAX:
+    bytes_max = max(STORE_BYTES_MAX, STORE_BYTES_PER_NODE_MAX * store.nodes_total)
+    if created and store.size + size > bytes_max:
         return (
             f"The cluster's data would need {store.size >> 20} MiB of memory, but only "
-            f"{STORE_BYTES_MAX >> 20} MiB are allowed. Remove services, secrets or configs "
+            f"{bytes_max >> 20} MiB are allowed. Remove services, secrets or configs "
             "first."
         )
     more = sum(

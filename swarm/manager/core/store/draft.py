@@ -173,11 +173,15 @@ class Draft(View):
         return changed[key] if key in changed else self._base.get(row_type, key)
 
     def rows(self, row_type: type[Row]) -> Collection[Row]:
-        return _merge_rows(self._base.rows(row_type), self._rows_by_type[row_type])
+        base, changed = self._base.rows(row_type), self._rows_by_type[row_type]
+        return _merge_rows(base, changed) if changed else base
 
     def find(self, row_type: type[Row], index: Index[Row], key: Hashable) -> Collection[Row]:
         changed = self._indexed.get((row_type, index, key), {})
         return _merge_rows(self._base.find(row_type, index, key), changed)
+
+    def index_keys(self, row_type: type[Row], index: Index[Row]) -> Collection[Any]:
+        return self._base.index_keys(row_type, index)
 
     def cluster(self) -> api.Cluster | None:
         changed = self._rows[api.TABLE_CLUSTER]

@@ -12,9 +12,10 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from swarm import api
-from swarm.model.networks import dns_names_of
+from swarm.model.networks import dns_names_of, parse_subnet
 from swarm.model.reference import image_key
 from swarm.model.rejections import IMAGE_CONFLICT
+from swarm.model.stacks import stack_of
 from swarm.model.updates import awaited_to_complete
 from swarm.model.volumes import is_local_volume
 
@@ -93,6 +94,36 @@ def by_number(node: api.Node) -> list[int]:
 
 def by_reported_volume(node: api.Node) -> list[str]:
     return [volume.name for volume in node.description.volumes]
+
+
+def by_held_image(node: api.Node) -> Sequence[str]:
+    return node.description.images.digests
+
+
+def by_wireguard_key(node: api.Node) -> tuple[bytes]:
+    return (node.description.data_path.wireguard_key,)
+
+
+def by_port_fault(node: api.Node) -> list[str]:
+    return [fault.service_id for fault in node.description.port_faults]
+
+
+def by_route(node: api.Node) -> Sequence[str]:
+    return node.description.routes
+
+
+def by_address_block(node: api.Node) -> list[str]:
+    """Index a node under the /24 subnets that contain its IPv4 addresses."""
+    addresses = (node.status.address, node.description.data_path.address)
+    return [f"{ip.rpartition('.')[0]}.0/24" for ip in addresses if parse_subnet(f"{ip}/32")]
+
+
+def by_role(node: api.Node) -> tuple[int]:
+    return (node.role,)
+
+
+def by_stack_label(row: api.ServiceRevision | api.Secret | api.Config | api.Network) -> tuple[str]:
+    return (stack_of(row.spec.annotations.labels),)
 
 
 def by_ingress(network: api.Network) -> tuple[bool]:
@@ -193,7 +224,20 @@ def by_granted_stack(user: api.User) -> list[str]:
 KINDS: Sequence[Kind[Any]] = (
     Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
     Kind(
-        api.Node, api.TABLE_NODE, indexes=[by_hostname, by_readiness, by_number, by_reported_volume]
+        api.Node,
+        api.TABLE_NODE,
+        indexes=[
+            by_hostname,
+            by_readiness,
+            by_number,
+            by_role,
+            by_reported_volume,
+            by_held_image,
+            by_wireguard_key,
+            by_port_fault,
+            by_route,
+            by_address_block,
+        ],
     ),
     Kind(
         api.Service,
@@ -206,13 +250,21 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.ServiceRevision,
         api.TABLE_SERVICE_REVISION,
-        indexes=[by_used_object, by_image, by_awaited_service, by_mounted_volume, by_dns_name],
+        indexes=[
+            by_used_object,
+            by_image,
+            by_awaited_service,
+            by_mounted_volume,
+            by_dns_name,
+            by_stack_label,
+        ],
     ),
     Kind(api.Task, api.TABLE_TASK),  # tasks have specialized indexes in task_index.py
     Kind(api.Member, api.TABLE_MEMBER),
     Kind(
         api.Secret,
         api.TABLE_SECRET,
+        indexes=[by_stack_label],
         names=lambda secret: [secret.spec.annotations.name],
         ids_in_spec=lambda spec: [secret.secret_id for secret in spec.task.container.secrets],
         hidden_field="spec.data",
@@ -220,6 +272,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Config,
         api.TABLE_CONFIG,
+        indexes=[by_stack_label],
         names=lambda config: [config.spec.annotations.name],
         ids_in_spec=lambda spec: [config.config_id for config in spec.task.container.configs],
     ),
@@ -236,7 +289,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Network,
         api.TABLE_NETWORK,
-        indexes=[by_ingress],
+        indexes=[by_ingress, by_stack_label],
         names=lambda network: [network.spec.annotations.name],
         ids_in_spec=lambda spec: [network.network_id for network in spec.task.networks],
         name_taken="network with name {name} already exists. Choose another name, or remove it.",

@@ -86,6 +86,9 @@ class Tables(View):
     def find(self, row_type: type[Row], index: Index[Row], key: Hashable) -> Collection[Row]:
         return _rows_of(self._indexes[row_type][index].get(key))
 
+    def index_keys(self, row_type: type[Row], index: Index[Row]) -> Collection[Any]:
+        return self._indexes[row_type][index].keys()
+
     def cluster(self) -> api.Cluster | None:
         return next(iter(self._clusters.values()), None)
 

@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Iterator, Sequence
+from typing import Any
 
 from swarm import api
 from swarm.manager.core.store.address_index import AddressIndex
@@ -17,6 +18,7 @@ from swarm.manager.core.store.kinds import (
     by_port,
     by_readiness,
     by_revision,
+    by_role,
     by_stack,
     by_used_object,
 )
@@ -48,6 +50,10 @@ class View(ABC):
     @abstractmethod
     def find(self, row_type: type[Row], index: Index[Row], key: Hashable) -> Collection[Row]:
         """Return the rows that have this key in an index registered in `kinds.py`."""
+
+    @abstractmethod
+    def index_keys(self, row_type: type[Row], index: Index[Row]) -> Collection[Any]:
+        """Return the keys that committed rows have in an index, in arbitrary order."""
 
     @abstractmethod
     def cluster(self) -> api.Cluster | None: ...
@@ -181,6 +187,9 @@ class View(ABC):
 
     def nodes_not_ready(self) -> Collection[api.Node]:
         return self.find(api.Node, by_readiness, key=False)
+
+    def manager_nodes(self) -> Collection[api.Node]:
+        return self.find(api.Node, by_role, api.NODE_ROLE_MANAGER)
 
     def ingress_network(self) -> api.Network | None:
         return next(iter(self.find(api.Network, by_ingress, key=True)), None)

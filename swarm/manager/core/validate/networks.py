@@ -12,6 +12,7 @@ from swarm.manager.core.allocator.subnets import (
 )
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
+from swarm.manager.core.store.kinds import by_route
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import FailedPrecondition, InvalidRequest
@@ -225,7 +226,10 @@ def _choose_subnet(
 
 def _check_routes(view: View, spec: api.NetworkSpec) -> None:
     """Raise InvalidRequest if the subnet hides a node's route, unless the user allows that."""
-    for node in () if networks.OVERLAP_OPTION in spec.options else view.nodes():
+    routes = view.index_keys(api.Node, by_route)
+    if networks.OVERLAP_OPTION in spec.options or not networks.find_overlap(spec.subnet, routes):
+        return
+    for node in view.nodes():
         if route := networks.find_overlap(spec.subnet, node.description.routes):
             raise FailedPrecondition(
                 f"subnet {spec.subnet} overlaps with the route to {route} on node "

@@ -60,8 +60,5 @@ def _find_node_if_none_routes(view: View) -> api.Node | None:
 
 def _find_node_if_all(view: View, condition: Callable[[api.Node], bool]) -> api.Node | None:
     """Return any node if all nodes meet the condition."""
-    # The few managers are tested first, because listing all nodes of a draft copies them.
-    managers = filter(None, (view.node(member.node_id) for member in view.members()))
-    if all(map(condition, managers)) and all(map(condition, nodes := view.nodes())):
-        return next(iter(nodes), None)
-    return None
+    nodes = view.nodes()
+    return next(iter(nodes), None) if all(map(condition, nodes)) else None

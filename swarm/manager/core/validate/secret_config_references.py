@@ -46,7 +46,7 @@ def check_exist(view: View, service: api.Service, revision: int, earlier: api.Se
     for reference in (*container.secrets, *container.configs):
         noun, row_type, key, name = _describe_reference(reference)
         if view.get(row_type, key) is None:
-            latest = newest(view.rows(row_type), stack, name)
+            latest = newest(view, row_type, stack, name)
             hint = f" (its newest version is {latest.spec.annotations.name})" if latest else ""
             gone.append(f"{noun} {name} was removed{hint}")
     if gone:

@@ -20,7 +20,7 @@ from swarm.manager.core.orchestrator.depends_on import (
     is_of_latest_run,
 )
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
-from swarm.manager.core.store.kinds import KIND_BY_TABLE, KIND_BY_TYPE
+from swarm.manager.core.store.kinds import KIND_BY_TABLE, KIND_BY_TYPE, by_stack_label
 from swarm.manager.core.store.objects import deletion_of, unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.manager.core.validate import (
@@ -127,8 +127,8 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
     for old in services_of(view, name):
         work.remove_service(old)
     gone = {change.name for change in work.done}
-    for row in (*view.rows(api.Secret), *view.rows(api.Config), *view.rows(api.Network)):
-        if row.spec.annotations.labels.get(STACK_LABEL) == name:
+    for row_type in (api.Secret, api.Config, api.Network):
+        for row in view.find(row_type, by_stack_label, name):
             work.remove_object(row, gone)
     work.changes += [deletion_of(api.TABLE_RELEASE, row.id) for row in view.releases_of(name)]
     if not work.changes:
@@ -147,12 +147,10 @@ def check_name(name: str) -> None:
 
 def services_of(view: View, stack: str) -> list[api.Service]:
     """Return the services that carry the stack's label."""
-    found: list[api.Service] = []
-    for row in view.services():
-        spec = view.spec(row.id, row.revision)
-        if spec is not None and spec.annotations.labels.get(STACK_LABEL) == stack:
-            found.append(row)
-    return found
+    revisions = view.find(api.ServiceRevision, by_stack_label, stack) if stack else ()
+    labelled = {(row.service_id, row.revision) for row in revisions}
+    services = map(view.service, dict.fromkeys(row.service_id for row in revisions))
+    return [row for row in services if row is not None and (row.id, row.revision) in labelled]
 
 
 @dataclass(slots=True)
@@ -207,7 +205,7 @@ class Deployment:
     ) -> dict[str, str]:
         """Deploy secrets or configs, and map each declared name to the name of its version."""
         noun = noun_of(KIND_BY_TYPE[row_type].table)
-        versions = stack_versions.versions_by_name(self.view.rows(row_type), self.stack)
+        versions = stack_versions.versions_by_name(self.view, row_type, self.stack)
         # Several entries of a Compose file can have the same `name`.
         spec_by_name = {spec.annotations.name: spec for spec in specs}
         for spec in specs:

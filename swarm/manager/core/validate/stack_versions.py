@@ -8,22 +8,23 @@ hand.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
 from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_stack_label
 from swarm.manager.core.validate.secrets_configs import NAME_LENGTH_MAX
-from swarm.model.stacks import STACK_LABEL, VERSION_OF_LABEL
+from swarm.model.stacks import VERSION_OF_LABEL
 
 _Version = api.Secret | api.Config
 _NUMBER = re.compile(r"_v([0-9]{1,9})\Z")
 
 
-def versions_by_name(rows: Iterable[_Version], stack: str) -> dict[str, list[_Version]]:
+def versions_by_name(view: View, row_type: type[_Version], stack: str) -> dict[str, list[_Version]]:
     """Map the name under which the stack declares a secret or config to all its versions."""
     versions: dict[str, list[_Version]] = {}
-    for row in rows:
-        if row.spec.annotations.labels.get(STACK_LABEL) == stack:
-            versions.setdefault(_declared_name(row), []).append(row)
+    for row in view.find(row_type, by_stack_label, stack):
+        versions.setdefault(_declared_name(row), []).append(row)
     return versions
 
 
@@ -35,9 +36,9 @@ def with_content(
     return next((r for r in rows if (r.spec.data, r.spec.template_driver) == wanted), None)
 
 
-def newest(rows: Iterable[_Version], stack: str, name: str) -> _Version | None:
+def newest(view: View, row_type: type[_Version], stack: str, name: str) -> _Version | None:
     """Return the stack's latest version of a secret or config, given any version's name."""
-    versions = versions_by_name(rows, stack) if stack else {}
+    versions = versions_by_name(view, row_type, stack) if stack else {}
     found = versions.get(name) or versions.get(_NUMBER.sub("", name), [])
     return max(found, key=_version_number, default=None)
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from swarm import api
-from swarm.manager.core.scheduler.nodes import count_nodes
+from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.transfers import backups
@@ -342,9 +342,9 @@ def _checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfe
         raise FailedPrecondition(
             f"There were {TRANSFERS_MAX} {kind_name(transfer)}s lately. Try again later."
         )
-    nodes = count_nodes(view)
+    nodes = NodeSet()
     if transfer.kind != api.TRANSFER_KIND_BACKUP:
-        transfer.to_node_id = to_node_id or choose_destination(view, nodes, transfer)
+        transfer.to_node_id, nodes = _find_destination(view, transfer, to_node_id)
     for node_id in used_node_ids(transfer):
         for other in find_transfers(view, transfer.volumes, node_id):
             if _excludes(other, transfer):
@@ -352,6 +352,21 @@ def _checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfe
     if obstacle := find_obstacle(view, nodes, transfer):
         raise FailedPrecondition(obstacle)
     return transfer
+
+
+def _find_destination(view: View, transfer: api.Transfer, node_id: str) -> tuple[str, NodeSet]:
+    """Return the id of the given node or of one that fits, and the nodes that were counted.
+
+    Counting the tasks of all nodes would block a large cluster's leader, so it is done in batches.
+    """
+    if node_id:
+        return node_id, count_nodes(view, filter(None, [view.node(node_id)]))
+    rows, nodes = list(view.nodes()), NodeSet()
+    for start in range(0, len(rows), nodes.sample_size):
+        nodes = count_nodes(view, rows[start : start + nodes.sample_size])
+        if node_id := choose_destination(view, nodes, transfer):
+            break
+    return node_id, nodes
 
 
 def _excludes(other: api.Transfer, new: api.Transfer) -> bool:

@@ -62,14 +62,14 @@ def test_peers_are_nodes_that_have_or_download_the_image() -> None:
     assert asked("d", DOWNLOAD_WINDOW_S + 1) == {"a"}
 
 
-def test_concurrent_requests_do_not_each_scan_all_nodes() -> None:
+def test_concurrent_requests_do_not_scan_all_nodes() -> None:
     store, peers = Nodes(), ImagePeers()
     names = [f"n{number}" for number in range(500)]
     store.put(*names)
     store.put("n0", has=True)
     before = store.walks
     told = [peers.find_peers(IMAGE, name, store, 0.0) for name in names]
-    assert store.walks - before == 1
+    assert store.walks == before
     assert len(told[-1]) == PEERS_MAX
     assert len({peer.node_id for peer in told[-1]}) == PEERS_MAX
     assert told[-1] != told[-2]

@@ -48,6 +48,14 @@ def test_tasks_of_all_services_have_a_limit_together() -> None:
     assert check_capacity(store, job) is None
 
 
+def test_store_may_grow_with_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = Store()
+    monkeypatch.setattr(capacity, "STORE_BYTES_MAX", 0)
+    assert check_capacity(store, wanting(store, "a")) is not None
+    apply(store, api.Transaction(changes=[api.Change(create=wrap(api.Node(id="n1")))]))
+    assert check_capacity(store, wanting(store, "a")) is None
+
+
 def test_full_store_accepts_only_removals(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store()
     row = api.Config(id="c1")
