@@ -11,6 +11,9 @@ from swarm.manager.core.store import Draft
 from swarm.manager.core.store.kinds import by_wireguard_key
 from swarm.model.messages import copy_with
 
+# Thousands of nodes can go down or return together. This many keep a pass below 0.1 s.
+_NODES_PER_PASS = 300
+
 
 class NodeRows:
     """Buffers reported node descriptions and addresses until they are stored."""
@@ -41,7 +44,9 @@ class NodeRows:
         transition_by_node = {transition.node_id: transition for transition in transitions}
         written: list[str] = []
         failed: list[str] = []
-        for node_id in dict.fromkeys([*self._reported, *transition_by_node]):
+        for node_id in list(dict.fromkeys([*self._reported, *transition_by_node]))[
+            :_NODES_PER_PASS
+        ]:
             with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
                 if self._write_row(draft, node_id, transition_by_node.get(node_id), now_ns):
                     written.append(node_id)
