@@ -28,7 +28,7 @@ stub("failed-step-not-retried", RouterSync._schedule_retry, returns=[])
 # This planted bug doesn't recompute a service's routes when a node, network or task changes.
 stub("plan-ignores-inputs", Plan._mark_dependents, returns=None)
 # With this planted bug, the address pool ignores the nodes' routes.
-stub("pool-ignores-routes", subnets._parse_routes, returns=[])
+stub("pool-ignores-routes", subnets._select_routes, returns=[])
 # This planted bug accepts a subnet that the user chose although it hides a node's route.
 stub("subnet-hides-route", networks._check_routes, returns=None)
 # With this planted bug, the router takes the traffic of a port that the machine uses.
