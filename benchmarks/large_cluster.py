@@ -30,6 +30,7 @@ from swarm.manager.core.store import is_down
 # Each figure is the median of this many changes.
 _ROUNDS = 5
 _PAUSE_S = 11 * 60
+_DOWN_WITHIN_S = 5
 _CHURN_S = 10
 
 
@@ -79,15 +80,17 @@ class Measurements:
         host_bytes: list[int] = []
         for _ in range(_ROUNDS):
             self._observed.cpu_s, name = 0.0, pick_service()
-            costs.append(self._measure(partial(self._fail_task, name)))
+            old = self._pick_task(name)
+            costs.append(self._measure(partial(self._cluster.fail_task, old)))
             agent_s.append(self._observed.cpu_s)
-            # The new task's node needs the routes of all tasks on its network, if it has none yet.
+            # These two nodes may enter or leave the network, and then get all of its routes.
             new = max(self._find_running_tasks(name), key=lambda task: task.meta.version)
-            host_bytes.append(costs[-1].bytes_by_node.pop(new.node_id))
+            host_ids = {old.node_id, new.node_id}
+            host_bytes.append(sum(map(costs[-1].bytes_by_node.pop, host_ids)))
         what = f"1. {subject} is replaced"
         sizes = [one.bytes_by_node.values() for one in costs]
         yield Figure(f"{what}: messages", max(one.messages for one in costs), below=200)
-        yield Figure("   KB for the new task's node", median(host_bytes) / 1e3)
+        yield Figure("   KB for the old and the new task's node", median(host_bytes) / 1e3)
         yield Figure("   KB for all other nodes", median(map(sum, sizes)) / 1e3)
         yield Figure("   most bytes for one of them", max(map(max, sizes)), below=2_000)
         yield Figure("   ms on an agent", 1e3 * median(agent_s), times_small_max=2)
@@ -126,7 +129,7 @@ class Measurements:
     def _replace_many_tasks(self) -> Iterator[Figure]:
         def fail_tasks() -> None:
             for _ in range(10 * _CHURN_S):
-                self._fail_task(self._pick_published_service())
+                self._fail_published_task()
                 self._cluster.run_for(0.1)
 
         self._cluster.wait_for_heartbeats()
@@ -156,10 +159,13 @@ class Measurements:
         store = self._cluster.store
         return store.running_tasks((store.service_by_name(service_name) or api.Service()).id)
 
-    def _fail_task(self, service_name: str) -> None:
+    def _pick_task(self, service_name: str) -> api.Task:
         tasks = self._find_running_tasks(service_name)
         others = [task for task in tasks if task.node_id != self._agent.node_id]
-        self._cluster.fail_task(self._rng.choice(others))
+        return self._rng.choice(others)
+
+    def _fail_published_task(self) -> None:
+        self._cluster.fail_task(self._pick_task(self._pick_published_service()))
 
     def _remove_worker(self) -> None:
         cluster, agent = self._cluster, self._workers.pop()
@@ -197,16 +203,19 @@ class Measurements:
         """
         cluster, agent = self._cluster, self._agent
         cluster.disconnect_agent(agent)
-        self._fail_task(self._pick_published_service())
+        self._fail_published_task()
         cluster.run_for(1.0)
         interruption()
         costs = self._measure(lambda: cluster.connect_agent(agent, cluster.follower_id), 1.0)
         return costs.bytes_by_node[agent.node_id]
 
     def _pause_cluster(self) -> None:
+        # The node goes down first, and the other agents must learn that before the time jumps.
+        self._cluster.run_for(_DOWN_WITHIN_S)
+        self._cluster.wait_for_heartbeats()
         self._cluster.skip_time(_PAUSE_S)
         # The managers forget old deletions when they see the next change.
-        self._fail_task(self._pick_published_service())
+        self._fail_published_task()
         self._cluster.run_for(1.0)
 
     def _count_route_faults(self) -> int:

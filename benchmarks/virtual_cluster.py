@@ -88,9 +88,7 @@ class VirtualCluster:
         self._submit(ev.Resume())
         self._add_nodes()
         self._add_services()
-        for agent in self.agents.values():
-            self.connect_agent(agent, self.leader_id)
-        self.wait_for_heartbeats()
+        self._connect_agents()
         freeze_heap()
 
     @property
@@ -312,6 +310,16 @@ class VirtualCluster:
         for node_id in self.agents:
             updates = _next_statuses(self.store.tasks_of_node(node_id))
             self._submit(ev.Relayed(api.RelayBatch(statuses=updates)))
+
+    def _connect_agents(self) -> None:
+        """Open all sessions. The agents claim to hold the current routes, which saves minutes."""
+        for agent in self.agents.values():
+            tasks = self.store.tasks_of_node(agent.node_id)
+            network_ids = {address.network_id for task in tasks for address in task.addresses}
+            agent.routes_version = self.store.store_version
+            agent.routed_networks = api.RoutedNetworks(ids=sorted(network_ids))
+            self.connect_agent(agent, self.leader_id)
+        self.wait_for_heartbeats()
 
 
 def service_spec(name: str, network_name: str, replicas: int) -> api.ServiceSpec:
