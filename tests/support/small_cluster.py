@@ -13,6 +13,7 @@ from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Budget, Reconciler, ReconcilerOutput
 from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
 from swarm.manager.core.validate import service as validate
+from swarm.model.scale import Scale
 from swarm.model.tasks import is_desired_running, is_terminal
 
 GIB = 1 << 30
@@ -56,11 +57,11 @@ class SmallCluster:
     def now_ns(self) -> int:
         return int((self.now + self.clock_set_s) * SECOND) + 1_700_000_000 * SECOND
 
-    def fail_over(self) -> None:
+    def fail_over(self, scale: Scale | None = None) -> None:
         """Simulate a leader change by starting a new reconciler from the store."""
         self.term += 1
         self.slow, self.in_flight = False, []
-        self.reconciler = Reconciler(self.ids, self._raft_status, self.budget)
+        self.reconciler = Reconciler(self.ids, self._raft_status, self.budget, scale)
         self.reconciler.start(self.store, self.now)
 
     def _raft_status(self) -> Status:

@@ -100,8 +100,7 @@ def find_move(
     """
     key = (service.id, service.task_revision)
     demand = nodes.demand(view, *key)
-    node_ids = dict.fromkeys(task.node_id for task in view.tasks_of_service(service.id))
-    holders = [i for i in filter(None, map(nodes.get, node_ids)) if service.id in i.tasks_of]
+    holders = _find_holders(view, nodes, service.id)
     spread = _Spread(service.id, demand, holders)
     for depth in spread.depths:
         busiest: dict[Hashable, _Candidate] = {}
@@ -128,6 +127,19 @@ def find_move(
         if target := min(islice(worthwhile, nodes.sample_size), default=None):
             return Move(busiest[target.parent].node_id, target.node_id)
     return None
+
+
+def _find_holders(view: View, nodes: NodeSet, service_id: str) -> list[NodeInfo]:
+    """Return the nodes that have active tasks of the service."""
+    node_ids = dict.fromkeys(task.node_id for task in view.tasks_of_service(service_id))
+    return [info for info in filter(None, map(nodes.get, node_ids)) if service_id in info.tasks_of]
+
+
+def _is_fully_spread(view: View, nodes: NodeSet, service: api.Service) -> bool:
+    """Return True if no further node could improve the spread of the service's present tasks."""
+    counts = [info.tasks_of[service.id] for info in _find_holders(view, nodes, service.id)]
+    has_zones = nodes.demand(view, service.id, service.task_revision).preferences
+    return len(counts) > 1 and max(counts) == 1 and not has_zones
 
 
 def _is_worth_moving(source_tasks: int, target_tasks: int) -> bool:
@@ -191,6 +203,8 @@ class Rebalancer:
         self._ready_ids: set[str] = set()
         # Maps each service whose spec allows moves to its value of the label.
         self._choice_by_service: dict[str, str] = {}
+        # A new node skips these services, so that it doesn't cost a look at every task.
+        self._fully_spread_ids: set[str] = set()
         self._queue: OrderedDict[str, None] = OrderedDict()
         # Maps each busy service with a possible move to the monotonic time since which it waits.
         self._busy_since: OrderedDict[str, float] = OrderedDict()
@@ -201,13 +215,16 @@ class Rebalancer:
             case api.Node() as node:
                 self.track_node(node if change.new is not None else api.Node(id=node.id), now)
             case api.Service() as service:
+                self._fully_spread_ids.discard(service.id)
                 before = self._choice_by_service.get(service.id)
                 self.track_service(service.id, view)
                 after = self._choice_by_service.get(service.id)
                 if change.old is not None and after not in (None, before):
                     self._queue[service.id] = None
-            case api.Task() as task if change.old is None:
-                self.track_task(task, view)
+            case api.Task() as task:
+                self._fully_spread_ids.discard(task.service_id)
+                if change.old is None:
+                    self.track_task(task, view)
             case _:
                 pass
 
@@ -250,7 +267,8 @@ class Rebalancer:
         self._collect_ended_moves(ctx)
         if ready_ids := _pop_older(self._ready_since, after_s, now):
             self._ready_ids.update(ready_ids)
-            self._queue.update(dict.fromkeys(self._choice_by_service))
+            others = (key for key in self._choice_by_service if key not in self._fully_spread_ids)
+            self._queue.update(dict.fromkeys(others))
         self._queue.update(dict.fromkeys(_pop_older(self._busy_since, after_s, now)))
         if ctx.changes or ctx.work_queue.has_work:
             return  # The tasks that this work adds or removes may make a move needless.
@@ -293,6 +311,8 @@ class Rebalancer:
             return False
         move = find_move(view, ctx.scheduler.nodes, service, self._ready_ids, ctx.now_ns)
         if move is None:
+            if _is_fully_spread(view, ctx.scheduler.nodes, service):
+                self._fully_spread_ids.add(service_id)
             return False
         if why_busy(view, service, spec, ctx.now_ns):
             self._busy_since.setdefault(service_id, now)

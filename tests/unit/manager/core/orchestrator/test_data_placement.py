@@ -7,6 +7,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.validate import InvalidRequest, volume_choices, volume_writers, volumes
 from swarm.manager.core.validate import node as nodes
+from swarm.model.scale import Scale
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
 
 ANONYMOUS = "3f" * 32
@@ -472,3 +473,15 @@ def test_other_ways_to_several_writers_get_a_warning(cluster) -> None:
     spec.update.order = api.UPDATE_ORDER_START_FIRST
     assert "start-first" in warn(spec)
     assert warn(labelled(spec, MULTI_WRITER.label)) == ""
+
+
+def test_new_volume_joins_its_group_with_a_tiny_sample(cluster) -> None:
+    cluster.fail_over(Scale(scored_nodes=1))
+    for name in "abc":
+        start(cluster, f"db-{name}", with_volume(cluster, f"data-{name}", placement=on(name)))
+        both = with_volume(cluster, f"data-{name}", replicas=0)
+        both.task.container.mounts.add(
+            type=api.MOUNT_TYPE_VOLUME, source=f"wal-{name}", target="/w"
+        )
+        cluster.create_service(f"both-{name}", both)
+        assert start(cluster, f"log-{name}", with_volume(cluster, f"wal-{name}")) == name

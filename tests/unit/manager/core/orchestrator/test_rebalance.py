@@ -3,8 +3,10 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.orchestrator import rebalance
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.messages import copy_with
+from swarm.model.scale import Scale
 
 AFTER_S = 10
 RUNNING = api.TASK_STATE_RUNNING
@@ -68,6 +70,29 @@ def test_new_node_gets_its_share_with_fewest_moves(cluster) -> None:
     cluster.pass_time(3 * AFTER_S)
     assert cluster.spread("web") == {"a": 2, "b": 2, "c": 2}
     assert len(moves(cluster)) == 2
+
+
+def test_move_finds_the_new_node_with_a_tiny_sample(cluster) -> None:
+    for name in "def":
+        cluster.add_node(name)
+    create(cluster, spec_of(cluster, 10))
+    cluster.fail_over(Scale(scored_nodes=1))
+    assert begin_move(cluster).node_id == "c"
+    cluster.pass_time(3 * AFTER_S)
+    assert len(moves(cluster)) == 1
+
+
+def test_new_node_skips_a_service_until_it_is_crowded(cluster, monkeypatch) -> None:
+    create(cluster, spec_of(cluster, 2))
+    cluster.add_node("d")
+    cluster.pass_time(AFTER_S + 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(rebalance, "find_move", lambda *_: pytest.fail("it was examined"))
+        cluster.add_node("e")
+        cluster.pass_time(AFTER_S + 1)
+    cluster.scale("web", 5)
+    cluster.obey()
+    assert begin_move(cluster).node_id == "c"
 
 
 def test_one_task_moves_at_a_time_also_after_failover(cluster) -> None:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 from swarm import api
+from swarm.manager.core.dispatcher import node_rows
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.reconciler import Reconciler
@@ -30,6 +31,27 @@ def test_reported_description_is_stored_once(cluster):
     assert (node.description, node.status.address) == (description, "10.0.0.7")
     cluster.reconciler.record_heartbeat(heard, cluster.now)
     assert cluster.run() == 0
+
+
+def test_leader_sees_changes_while_it_loads_the_store(new_cluster):
+    cluster = new_cluster(counted=1)
+    for name in "abc":
+        cluster.add_node(name, cpus=1)
+    spec = cluster.spec(2, resources={"reservations": {"nano_cpus": 10**9}})
+    cluster.create_service("old", spec)
+    cluster.fail_over()
+    cluster.create_service("new", spec)
+    assert sorted(task.node_id for task in cluster.tasks("new")) == ["", "c"]
+
+
+def test_many_node_changes_are_written_in_several_passes(cluster, monkeypatch):
+    monkeypatch.setattr(node_rows, "_NODES_PER_PASS", 2)
+    for name in "abc":
+        cluster.reconciler.record_heartbeat(
+            api.NodeHeartbeat(node_id=name, goodbye=True), cluster.now
+        )
+    assert cluster.run() == 2
+    assert len(cluster.store.nodes_not_ready()) == 3
 
 
 def test_heartbeats_are_never_stored(cluster):

@@ -10,6 +10,7 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.validate import InvalidRequest, backup_targets, objects, transfers, volumes
 from swarm.manager.core.validate import node as nodes
+from swarm.model.scale import Scale
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from tests.support.small_cluster import SmallCluster
 from tests.unit.manager.core.orchestrator.test_data_placement import (
@@ -562,3 +563,8 @@ def test_unsafe_target_is_refused_without_quoting_it(cluster, change) -> None:
     with pytest.raises(InvalidRequest) as raised:
         backup_targets.new_target(cluster.store, api.CreateBackupTargetRequest(**fields), "id")
     assert "secret" not in raised.value.message
+
+
+def test_destination_is_found_beyond_the_first_batch(cluster, monkeypatch) -> None:
+    monkeypatch.setattr("swarm.manager.core.scheduler.nodes.Scale", lambda: Scale(scored_nodes=1))
+    assert cluster.store.get(api.Transfer, begin(cluster, "move")).to_node_id == "b"

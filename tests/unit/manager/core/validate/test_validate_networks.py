@@ -55,6 +55,13 @@ def test_chosen_subnet_avoids_networks_and_nodes(store):
     assert (network.subnet, network.gateway) == ("10.0.3.0/24", "10.0.3.1")
 
 
+def test_small_subnet_may_lie_next_to_a_node(store):
+    pool = api.NetworkSettings(address_pools=["172.30.0.0/24"], subnet_length=26)
+    apply(store, objects.create(api.Cluster(id="c", network=pool), ""))
+    apply(store, objects.create(api.Node(id="n", status={"address": "172.30.0.9"}), ""))
+    assert create(store).subnet == "172.30.0.64/26"
+
+
 def add_node(store, routes, role=api.NODE_ROLE_MANAGER):
     name = f"node{len(store.nodes())}"
     node = api.Node(id=name, role=role, description={"hostname": name, "routes": routes})
