@@ -220,7 +220,7 @@ def draw_scenario(
         budget=_draw_budget(streams.of("budget")),
         scale=scale,
         # If the nodes stretch the period to a second, the configured one must be much shorter.
-        heartbeat_period_ns=10**9 if scale == Scale() else 2 * 10**8,
+        heartbeat_period_ns=10**9 if scale == Scale() else 10**8,
     )
 
 

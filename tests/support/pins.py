@@ -9,9 +9,10 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from statistics import median
 
+from swarm.model.scale import Scale
 from swarm.simulation.runner import Setup
 from swarm.simulation.scenario import draw_scenario
-from tests.support.planted_bugs import BUGS
+from tests.support.planted_bugs import BUGS, LARGE
 
 _FILE = Path(__file__).with_name("pins.txt")
 _HEADER = (
@@ -19,6 +20,8 @@ _HEADER = (
 )
 # A bug that needs more seeds is found by luck, and the next search would take too long.
 _SEEDS_MAX = 200
+# The gate runs every pinned seed. One with more events would take it over ten seconds.
+_EVENTS_MAX = 30_000
 
 
 def read_pins() -> dict[str, int]:
@@ -33,9 +36,11 @@ def find_seed(name: str, pinned: int | None) -> int | None:
     others = [seed for seed in range(_SEEDS_MAX) if seed != pinned]
     for seed in others if pinned is None else [pinned, *others]:
         scenario = draw_scenario(seed)
-        if not bug.needs <= scenario.faults | scenario.workloads:
+        sizes = {LARGE} if scenario.scale != Scale() else set[str]()
+        if not bug.needs <= scenario.faults | scenario.workloads | sizes:
             continue
-        if Setup(name).run_seed(seed).invariant in bug.invariants:
+        result = Setup(name).run_seed(seed)
+        if result.invariant in bug.invariants and result.events <= _EVENTS_MAX:
             if _fails_without_bug(seed):
                 sys.exit(f"Seed {seed} fails without a planted bug: make sim-replay SEED={seed}")
             return seed

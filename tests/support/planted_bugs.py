@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# A bug with this need shows only in the seeds that have a tiny `Scale`.
+LARGE = "large_cluster"
+
 
 class Bug:
     """The invariants that may notice a bug.
@@ -102,6 +105,7 @@ BUGS = {
     "condition-never-ends": Bug(CONVERGES, needs="full_worker"),
     "counts-itself-early": Bug(*LOST),
     "damage-cut-off": Bug("a lost or damaged log is refused", *LOST, needs="damaged_log"),
+    "deletion-lost-on-resume": Bug(*FORWARDED, needs=LARGE),
     "deleted-facts-ignored": Bug(CONVERGES, needs="deleted_facts"),
     "deleted-then-refused": Bug(*NO_TRACES, needs="secrets"),
     "double-slot": Bug("one task per slot and revision is active"),
@@ -159,6 +163,7 @@ BUGS = {
     "network-changes-unsent": Bug(*FORWARDED, needs="networks"),
     "node-number-reused": Bug("a node's number isn't reused soon", needs="visiting_node"),
     "old-migration-counts": Bug(MIGRATED, needs="releases"),
+    "old-session-marks-down": Bug("a connected node isn't marked as down", needs=LARGE),
     "one-stops-all": Bug(*STUCK, needs="poisoned_services"),
     "only-first-release-waits": Bug(MIGRATED, needs="releases"),
     "outdated-read-not-repeated": Bug(CONVERGES, needs="networks"),
@@ -275,5 +280,5 @@ BUGS = {
     ),
     "volumes-ignored": Bug(WITH_DATA, needs="databases"),
     "vote-without-fsync": Bug(*LOST),
-    "walk-gives-up": Bug(CONVERGES, needs="placement"),
+    "walk-gives-up": Bug(CONVERGES, needs=f"placement {LARGE}"),
 }
