@@ -81,7 +81,7 @@ async def _measure_idle(system: str, daemon_pid: int, report: Report) -> None:
     pids = [daemon_pid, *processes.descendants_of(daemon_pid)]
     before_s = processes.cpu_seconds(pids)
     await asyncio.sleep(_IDLE_S)
-    more = {
+    more: dict[str, float | int | str] = {
         "% CPU": round(100 * (processes.cpu_seconds(pids) - before_s) / _IDLE_S, 1),
         "processes": len(pids),
         "sum of RSS": round(sum(map(processes.resident_mib, pids))),
