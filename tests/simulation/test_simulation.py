@@ -16,6 +16,7 @@ from swarm.simulation import runner
 from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario, draw_scenario
 from swarm.simulation.simulation import simulate
 from tests.support.simulator import GATE_SEEDS, check_seed_passes, run_simulator
+from tests.support.waiting import WAIT_S
 
 
 @pytest.mark.parametrize("seed", GATE_SEEDS)
@@ -127,7 +128,7 @@ def test_an_interrupted_run_leaves_no_process_behind() -> None:
             assert process.poll() is None
             workers = children.read_text().split()
         process.send_signal(signal.SIGINT)
-        summary, _ = process.communicate(timeout=30)
+        summary, _ = process.communicate(timeout=WAIT_S)
     assert process.returncode == 130
     assert json.loads(summary)["failed"] == 0
     assert not [pid for pid in workers if Path("/proc", pid).exists()]
