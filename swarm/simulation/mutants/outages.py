@@ -23,9 +23,10 @@ def old_session_marks_down(
     real: Real, self: Liveness, node_id: str, at: float, _session_id: str
 ) -> None:
     """Plant a bug in which the end of any session counts as the end of the node's current one."""
-    node = self._nodes.get(node_id)
-    for session_id in list(node.seen_by_session) if node is not None else ():
-        real(self, node_id, at, session_id)
+    if node := self._nodes.get(node_id):
+        node.connected_at = float("-inf")
+        for session_id in list(node.seen_by_session):
+            real(self, node_id, at, session_id)
 
 
 # This planted bug stops a task as soon as its node is down, even if no other node can replace it.

@@ -410,9 +410,11 @@ class AgentCore:
     ) -> None:
         self._assigned[task.id] = None
         machine = self._tasks.get(task.id) or self._new_machine(task, self._spec_of(task))
-        if is_late:
+        is_new = task.id not in self._tasks
+        # Each new session repeats the task, which must not make it wait again.
+        if is_late and (is_new or task.desired_state > machine.task.desired_state):
             machine.routed_at = now + self._session.heartbeat_gap_max_s
-        if task.id not in self._tasks:
+        if is_new:
             machine.served = True
             self._tasks[task.id] = machine
             self._journal.put(TASK, task.id, machine.row())

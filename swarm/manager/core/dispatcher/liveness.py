@@ -32,6 +32,8 @@ MASS_DOWN_PERIODS = 2
 # The timeout of a node that has announced a restart. An upgraded swarmd needs a few seconds to
 # start on an idle machine, and several times as long on a busy one.
 RESTART_GRACE_S = 30.0
+# If a session ends sooner, its agent had given up on a busy manager and now pauses for long.
+_SESSION_MIN_S = 2.0
 
 SILENT = "heartbeat failure"
 DEREGISTERED = "the node has logged off"
@@ -90,6 +92,8 @@ class _Watched:
     queued_for: float = inf
     # The time of the last heartbeat in each session that may still be open.
     seen_by_session: dict[str, float] = field(default_factory=dict[str, float])
+    # The time of the first heartbeat in the node's newest session.
+    connected_at: float = -inf
     # The time at which the node's last session ended, less the leader's stall time until then.
     disconnected_at: float = inf
     restarts: TokenBucket = field(default_factory=lambda: TokenBucket(RESTARTS_PER_NODE))
@@ -147,6 +151,7 @@ class Liveness:
             node.shift = self._shift
         node.gone_at, node.held, node.disconnected_at = None, 0.0, inf
         if session_id not in node.seen_by_session:
+            node.connected_at = at
             self._forget_silent_sessions(node, at)
         node.seen_by_session[session_id] = at
         self._set_state(node_id, node, api.NODE_STATE_READY, "")
@@ -161,7 +166,7 @@ class Liveness:
         if node is None or node.seen_by_session.pop(session_id, None) is None:
             return
         self._forget_silent_sessions(node, at)
-        if not node.seen_by_session:
+        if not node.seen_by_session and at >= node.connected_at + _SESSION_MIN_S:
             node.disconnected_at = at - self._shift
             self._queue_deadline(node_id, node, at)
 

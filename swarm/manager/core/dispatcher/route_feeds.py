@@ -15,6 +15,10 @@ from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import View
 from swarm.model.scale import Scale
 
+# An agent leaves a manager that is silent for this long, even with 10,000 nodes. So if the queues
+# stay full for longer, their agents have stopped reading, and the others don't wait for them.
+QUEUES_FULL_MAX_S = 30.0
+
 _COMPLETE = serialize_routes(api.Routes(complete=True))
 
 
@@ -63,6 +67,7 @@ class RouteFeeds:
         self._quarantine = quarantine
         self._feed_by_session: dict[str, _Feed] = {}
         self._queued_bytes = 0
+        self._had_room_at = 0.0
         # The sessions whose large message waits for room in the queues, oldest first.
         self._waiting_ids: dict[str, None] = {}
 
@@ -92,8 +97,14 @@ class RouteFeeds:
         if feed is not None and feed.large_message_sizes:
             self._queued_bytes -= feed.large_message_sizes.popleft()
 
-    def pop_waiting(self) -> str | None:
+    def pop_waiting(self, now: float) -> str | None:
         """Return the id of a session whose turn has come, if there is one."""
+        if not self._has_room and now >= self._had_room_at + QUEUES_FULL_MAX_S:
+            self._queued_bytes = 0
+            for feed in self._feed_by_session.values():
+                feed.large_message_sizes.clear()
+        if self._has_room:
+            self._had_room_at = now
         session_id = next(iter(self._waiting_ids), None) if self._has_room else None
         if session_id is not None:
             del self._waiting_ids[session_id]

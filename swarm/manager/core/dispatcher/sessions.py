@@ -233,7 +233,7 @@ class Sessions:
         flush = Flush()
         if view is not self._view:
             self._adopt_store(view, now)
-        if (waiting_id := self._feeds.pop_waiting()) is not None:
+        if (waiting_id := self._feeds.pop_waiting(now)) is not None:
             self._schedule_at(self._sessions[waiting_id], now)
             flush.more = True
         shared = 0

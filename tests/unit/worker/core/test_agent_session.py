@@ -103,6 +103,7 @@ def test_late_task_waits_a_period_to_start_and_to_stop(world):
         send_late(task)
         world.pass_time(1.05)
         assert not world.of(effect)
+        send_late(task)  # Each new session repeats the task.
         world.pass_time(0.1)
         assert world.of(effect)
 

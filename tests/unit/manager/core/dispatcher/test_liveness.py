@@ -285,6 +285,13 @@ def test_end_of_an_old_session_leaves_the_node_ready(large, order):
     assert large.due(130.0) == {}
 
 
+def test_abandoned_attempt_to_connect_leaves_the_node_ready(large):
+    large.liveness.record_session_end("e", 110.0, "old")
+    large.liveness.record_heartbeat("e", 111.0, "abandoned")
+    large.liveness.record_session_end("e", 111.1, "abandoned")
+    assert large.due(130.0) == {}
+
+
 def test_restarting_node_keeps_its_grace_without_a_session(large):
     large.liveness.record_restart("e", 102.0, "old")
     large.liveness.record_session_end("e", 103.0, "old")

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from swarm import api
+from swarm.manager.core.dispatcher.route_feeds import QUEUES_FULL_MAX_S
 from swarm.manager.core.validate import stack
 from swarm.model.messages import copy_with
 from tests.support.routed_cluster import (
@@ -135,6 +136,14 @@ def test_large_messages_wait_for_room_in_the_queues(routed):
     assert manager.flush() == {"b"}
     b.disconnect()
     assert c.receive().complete
+
+
+def test_agent_that_never_reads_delays_others_only_briefly(routed):
+    manager = Manager(routed, large_message_rows=2, queued_bytes_max=1)
+    _, b = (Agent(routed, node_id, manager) for node_id in "ab")
+    assert not b.nodes
+    manager.now += QUEUES_FULL_MAX_S
+    assert b.receive().complete
 
 
 @pytest.mark.parametrize("seed", range(5))
