@@ -84,7 +84,8 @@ def is_eligible(info: NodeInfo, demand: Demand) -> bool:
 
 def _supports_task(info: NodeInfo, demand: Demand) -> bool:
     """Return True if the node has the runtime and the networks that the task needs."""
-    if not (demand.networks or info.is_limited):
+    can_join = all(info.has_networks and not network.encrypted for network in demand.networks)
+    if can_join and not info.is_limited:
         return True
     return not (demand.runtime_obstacle(info.node) or demand.network_obstacle(info.node))
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.demand import (
@@ -78,6 +79,8 @@ class NodeInfo:
     is_avoided: bool = False
     # True if the node has no router or no container runtime.
     is_limited: bool = False
+    # True if the node can join overlay networks, at least those without encryption.
+    has_networks: bool = False
     free_nano_cpus: int = 0
     free_memory_bytes: int = 0
     free_generic: dict[str, int] = field(default_factory=dict[str, int])
@@ -105,6 +108,7 @@ class NodeInfo:
         self.available = is_available(node)
         self.is_blocked = is_blocked(node)
         self.is_avoided = find_condition(node, api.CONDITION_EFFECT_AVOID) is not None
+        self.has_networks = not why_no_networks(node)
         self.is_limited = (
             bool(node.description.data_path.lacks) or runs_only_demo(node) or confines_nothing(node)
         )

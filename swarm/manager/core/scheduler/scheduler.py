@@ -38,6 +38,8 @@ from swarm.model.scale import Scale
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 ASSIGNED_MESSAGE = "scheduler assigned task to node"
+# A pass takes no further group once it has scored about this many nodes, which takes 20 ms.
+_SCORED_PER_PASS = 4_000
 
 
 class GroupKey(NamedTuple):
@@ -182,9 +184,11 @@ class Scheduler:
         """Assign up to `most` pending tasks to nodes, and write the assignments to `draft`."""
         self._wake_blocked()
         placed: list[api.Task] = []
+        scored = 0
         for key in _scheduling_order(draft, self._queue):
-            if len(placed) >= most:
+            if len(placed) >= most or scored >= _SCORED_PER_PASS:
                 break
+            scored += 1 if key.node_id else min(len(self.nodes), self.nodes.sample_size)
             if self._quarantine.contains(api.TABLE_SERVICE, key.service_id):
                 continue
             with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
