@@ -1,4 +1,4 @@
-"""Measure one real swarmd with 1,000 and then 10,000 real sessions, and default settings.
+"""Measure one real swarmd with 1,000 and with 10,000 real sessions, and default settings.
 
 The workers join and connect over TLS, but run no tasks. One more worker is a real swarmd, whose
 packets are dropped at the end. It needs root, and twice as many open files as there are sessions.
@@ -20,10 +20,6 @@ from benchmarks.report import OURS, Report, Row, run_benchmark
 from swarm import api
 
 _WRITES = 200
-# After the last join, every node first gets the routes to the newest nodes.
-_SETTLE_S = 20.0
-# A new leader of 10,000 nodes gives up on a node after at most 65 s.
-_RESTART_S = 70.0
 
 
 async def _join_workers(cluster: Cluster, network: Network, count: int, stack: ExitStack) -> None:
@@ -73,16 +69,6 @@ async def _measure_size(leader: NodeProcess, seconds: float, report: Report) -> 
     report.add(Row("a write", size, "ms", writes_ms))
 
 
-async def _measure_restart(cluster: Cluster, report: Report) -> None:
-    """Kill the manager, so that all agents connect again at the same time."""
-    leader, began_ns = cluster.nodes[0], time.time_ns()
-    cluster.power_cut(leader)
-    await cluster.start(leader)
-    await asyncio.sleep(_RESTART_S)
-    count = _count_disturbed(await _list_nodes(leader), began_ns)
-    report.add(Row("nodes that went down after the manager's restart", OURS, "", [count]))
-
-
 async def _measure_loss(cluster: Cluster, network: Network, report: Report) -> None:
     leader, worker = cluster.nodes
 
@@ -98,20 +84,13 @@ async def _measure_loss(cluster: Cluster, network: Network, report: Report) -> N
 
 
 async def measure(arguments: argparse.Namespace, report: Report) -> None:
-    with closing(Network()) as network:
-        async with Cluster(workers=1, network=network) as cluster:
-            with ExitStack() as workers:
-                joined = len(cluster.nodes)
-                for size in arguments.nodes:
-                    started = time.monotonic()
-                    await _join_workers(cluster, network, size - joined, workers)
-                    rate = (size - joined) / (time.monotonic() - started)
-                    report.add(Row("joins", f"up to {size:,} nodes", "a second", [rate]))
-                    joined = size
-                    await asyncio.sleep(_SETTLE_S)
+    for size in arguments.nodes:
+        with closing(Network()) as network:
+            async with Cluster(workers=1, network=network) as cluster:
+                with ExitStack() as workers:
+                    await _join_workers(cluster, network, size - len(cluster.nodes), workers)
                     await _measure_size(cluster.nodes[0], arguments.seconds, report)
-                await _measure_restart(cluster, report)
-                await _measure_loss(cluster, network, report)
+                    await _measure_loss(cluster, network, report)
 
 
 def main() -> None:

@@ -11,32 +11,45 @@ import random
 import secrets
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import grpc.aio
 
 from swarm import api
+from swarm.api.v1.join_pb2_grpc import JoinStub
 from swarm.host.sockets.listener import allow_many_connections
-from swarm.node.errors import JoinError
-from swarm.node.joining import join_cluster
+from swarm.node.addresses import JOIN_PORT, split_host_port
+from swarm.node.joining import bundle_of
 from swarm.node.listeners import CHANNEL_OPTIONS
-from swarm.security.certificates import Request, create_request
+from swarm.security.certificates import create_request
 from swarm.security.node_keys import NodeBundle
-from swarm.security.tls import manager_channel
+from swarm.security.tls import manager_channel, presented_certificate, unverified_channel
 from swarm.worker.core import effects, events
 from swarm.worker.core.outbox import Outbox
 from swarm.worker.core.session import Session, SessionEvent, SessionTimes
 from swarm.worker.session import ManagerStreams
 
-_RECONNECT_S = 0.2
-_CONCURRENT_JOINS = 4
+if TYPE_CHECKING:
+    from swarm.api.v1.join_pb2_grpc import JoinAsyncStub
+
+_RETRY_S = 0.2
+_CONCURRENCY = 4
 _JOIN_TIMEOUT_S = 60.0
+
+
+class _Node(NamedTuple):
+    description: api.NodeDescription
+    bundle: NodeBundle
+    managers: Sequence[str]
 
 
 class _Worker:
     """The agent's real session code, with nothing behind it."""
 
-    def __init__(
-        self, description: api.NodeDescription, bundle: NodeBundle, managers: Sequence[str]
-    ) -> None:
+    def __init__(self, node: _Node) -> None:
+        description, bundle, managers = node
+        self.has_assignments = asyncio.Event()
         # IDs of the tasks whose RUNNING status the managers have committed.
         self.running: set[str] = set()
         self._session = Session(random.Random(), SessionTimes(), Outbox())
@@ -79,6 +92,7 @@ class _Worker:
                     pass
 
     def _on_assignments(self, assignments: api.Assignments) -> None:
+        self.has_assignments.set()
         self.running.difference_update(assignments.removed_task_ids)
         for task in assignments.tasks:
             if (state := _next_state(task)) is not None:
@@ -133,38 +147,44 @@ class SimulatedWorkers:
         return sum(len(worker.running) for worker in self._workers)
 
     async def __aenter__(self) -> SimulatedWorkers:
-        gate = asyncio.Semaphore(_CONCURRENT_JOINS)
-        await asyncio.gather(*(self._start_worker(n, gate) for n in range(self._count)))
+        numbers = iter(range(self._count))
+        joined = await asyncio.gather(*(self._join_nodes(numbers) for _ in range(_CONCURRENCY)))
+        # One process can't do the work of thousands of machines that connect at the same time.
+        await asyncio.gather(*map(self._connect_nodes, joined))
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await asyncio.gather(*(worker.stop() for worker in self._workers))
 
-    async def _start_worker(self, number: int, gate: asyncio.Semaphore) -> None:
-        async with gate:
-            description, keys = _describe_node(f"simulated-{number}"), create_request()
-            request = api.JoinClusterRequest(
-                token=self._token,
-                csr_pem=keys.csr_pem,
-                description=description,
-                address="127.0.0.1",
-            )
-            bundle, answer = await self._request_join(request, keys)
-        managers = [manager.address for manager in answer.managers]
-        self._workers.append(_Worker(description, bundle, managers))
+    async def _connect_nodes(self, nodes: list[_Node]) -> None:
+        for node in nodes:
+            self._workers.append(worker := _Worker(node))
+            await worker.has_assignments.wait()
 
-    async def _request_join(
-        self, request: api.JoinClusterRequest, keys: Request
-    ) -> tuple[NodeBundle, api.JoinClusterResponse]:
-        """Join the cluster, retrying with the same key because managers rate-limit joins."""
+    async def _join_nodes(self, numbers: Iterator[int]) -> list[_Node]:
+        """Join nodes over one channel. A real node needs four TLS handshakes for that."""
+        host, port = split_host_port(self._join_address, JOIN_PORT)
+        presented = presented_certificate(host, port, timeout=_JOIN_TIMEOUT_S)
+        async with unverified_channel(self._join_address, presented, CHANNEL_OPTIONS) as channel:
+            return [await self._join_node(JoinStub(channel), number) for number in numbers]
+
+    async def _join_node(self, stub: JoinAsyncStub, number: int) -> _Node:
+        description, keys = _describe_node(f"simulated-{number}"), create_request()
+        request = api.JoinClusterRequest(
+            token=self._token, csr_pem=keys.csr_pem, description=description, address="127.0.0.1"
+        )
         deadline = time.monotonic() + _JOIN_TIMEOUT_S
         while True:
             try:
-                return await join_cluster([self._join_address], request, keys)
-            except JoinError:
+                answer = await stub.JoinCluster(request)
+            except grpc.aio.AioRpcError:
+                # Managers limit the rate of joins, and the age of a connection.
                 if time.monotonic() > deadline:
                     raise
-                await asyncio.sleep(_RECONNECT_S)
+                await asyncio.sleep(_RETRY_S)
+            else:
+                managers = [manager.address for manager in answer.managers]
+                return _Node(description, bundle_of(keys, answer), managers)
 
 
 async def _hold_sessions(count: int, join_address: str, token: str) -> None:

@@ -22,7 +22,8 @@ def large_lab(lab: Lab) -> Generator[Lab]:
     """Let enough nodes join that are then switched off. Heartbeats come every two seconds."""
     real_ids = {view.node.id for view in lab.client.nodes.list()}
     lab.swarmctl("swarm update --dispatcher-heartbeat 2s")
-    join = f"benchmarks.simulated_workers {Scale().prompt_listeners_max} {lab.nodes[0].address}"
+    count, address = Scale().prompt_listeners_max, lab.nodes[0].address
+    join = f"benchmarks.simulated_workers {count} {address}:2377"
     token = lab.swarmctl("join-token --quiet worker").strip()
     lab.outside.run(f"cd {ROOT} && echo {token} | {sys.executable} -m {join}")
 
