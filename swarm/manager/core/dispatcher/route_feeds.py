@@ -151,16 +151,19 @@ class RouteFeeds:
         for topic in (EVERYONE, *network_ids):
             yield from self.table.topics.all_rows(topic)
 
-    def _list_changes(self, feed: _Feed, network_ids: Collection[str]) -> Iterator[bytes]:
-        topics, listened = self.table.topics, dict.fromkeys([EVERYONE, *network_ids])
-        for topic in listened:
+    def _list_changes(self, feed: _Feed, network_ids: dict[str, None]) -> Iterator[bytes]:
+        topics = self.table.topics
+        for topic in topics.list_changed((EVERYONE, *network_ids), feed.version):
             if topic == EVERYONE or topic in feed.network_ids:
                 yield from topics.changes_since(topic, feed.version)
-            else:
+        if network_ids == feed.network_ids:
+            return
+        for topic in network_ids:
+            if topic not in feed.network_ids:
                 yield from topics.all_rows(topic)
         for topic in feed.network_ids:
-            if topic not in listened:
-                yield from topics.deletions_for_leaving(topic, listened)
+            if topic not in network_ids:
+                yield from topics.deletions_for_leaving(topic, {EVERYONE, *network_ids})
 
 
 def incarnation_of(view: View) -> int:

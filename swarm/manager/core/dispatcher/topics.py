@@ -7,7 +7,7 @@ of their last change, each with the store's version at that time (decision 67).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
@@ -43,6 +43,7 @@ class Topics:
         self._deletions_kept_s = deletions_kept_s
         self._rows: dict[RowKey, _Row] = {}
         self._rows_by_topic: dict[str, dict[RowKey, _Row]] = {}
+        self._version_by_topic: dict[str, int] = {}
         # The time, topic and key of each deletion, oldest first.
         self._deletions: deque[tuple[float, str, RowKey, _Row]] = deque()
 
@@ -75,10 +76,14 @@ class Topics:
             if rows.get(key) is deletion:
                 del rows[key]
                 if not rows:
-                    del self._rows_by_topic[topic]
+                    del self._rows_by_topic[topic], self._version_by_topic[topic]
 
     def all_rows(self, topic: str) -> Iterator[bytes]:
         return (row.data for row in self._rows_by_topic.get(topic, {}).values() if row.topics)
+
+    def list_changed(self, topics: Iterable[str], version: int) -> list[str]:
+        """Return the topics that have changed after a store version."""
+        return [topic for topic in topics if self._version_by_topic.get(topic, 0) > version]
 
     def changes_since(self, topic: str, version: int) -> Iterator[bytes]:
         """Yield the topic's rows and deletions that are newer than a store version."""
@@ -97,6 +102,7 @@ class Topics:
         rows = self._rows_by_topic.setdefault(topic, {})
         rows.pop(key, None)
         rows[key] = row
+        self._version_by_topic[topic] = row.version
 
 
 def serialize_routes(routes: api.Routes) -> bytes:
