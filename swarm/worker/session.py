@@ -109,6 +109,9 @@ class ManagerStreams:
             # End the request iterator. If the manager ended the call, gRPC would otherwise wait on
             # it forever (grpc/grpc#29518).
             stream.outgoing.put_nowait(None)
+            # A cancelled task's traceback leads back here, and to the call. This cycle would keep
+            # the connection open until the next garbage collection.
+            stream.task = None
         if self._streams.pop(session, None) is stream:
             for _ in range(LOG_BATCHES_WAITING):
                 stream.log_room.release()
