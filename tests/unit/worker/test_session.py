@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import socket
+import weakref
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -58,3 +61,27 @@ async def test_stream_ended_by_the_manager_leaves_nothing(
     finally:
         await streams.close(0)
         await server.stop(0)
+
+
+async def test_abandoned_stream_is_freed_without_a_collection(tmp_path: Path) -> None:
+    """Its connection stays open until then, and a manager accepts only so many."""
+    opened, freed = asyncio.Event(), asyncio.Event()
+
+    def open_channel(address: str) -> grpc.aio.Channel:
+        channel = grpc.aio.insecure_channel(address)
+        weakref.finalize(channel, freed.set)
+        opened.set()
+        return channel
+
+    streams = ManagerStreams(open_channel, lambda _: None)
+    with socket.socket(socket.AF_UNIX) as silent:
+        silent.bind(str(tmp_path / "manager"))
+        silent.listen()
+        gc.disable()
+        try:
+            streams.connect(1, f"unix:{tmp_path}/manager")
+            await opened.wait()
+            streams.disconnect(1)
+            await asyncio.wait_for(freed.wait(), WAIT_S)
+        finally:
+            gc.enable()
