@@ -32,7 +32,7 @@ from tests.support.paths import ROOT
 pytestmark = needs("root", "ip")
 
 
-CLUSTER = "animagecluster"
+CLUSTER = "cluster"  # `a_node_bundle` puts this id into the manager's tickets.
 MEGABYTES = 100
 MANAGER_ID, MANAGER = a_node_bundle(create_root(CLUSTER, now=datetime.now(UTC)), Role.MANAGER)
 
