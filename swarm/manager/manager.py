@@ -106,7 +106,7 @@ class Manager:
         self._transport = Transport(
             core.raft_id,
             address,
-            lambda: self.incarnation,
+            lambda: self.store.incarnation,
             open_channel,
             lambda raft_id: self.submit(ev.PeerUnreachable(raft_id)),
             self._on_rejected,
@@ -196,12 +196,6 @@ class Manager:
     @property
     def leading(self) -> bool:
         return self.core.leading
-
-    @property
-    def incarnation(self) -> int:
-        """A counter that increases whenever the cluster is recreated, or 0 if not known yet."""
-        cluster = self.store.cluster()
-        return cluster.incarnation if cluster is not None else 0
 
     @property
     def hostname(self) -> str:

@@ -331,8 +331,7 @@ class ManagerHost(Restartable):
     @property
     def incarnation(self) -> int:
         """A counter that increases with each `init --force-new-cluster`, or 0 if unknown."""
-        cluster = self.core.store.cluster() if self.core is not None else None
-        return cluster.incarnation if cluster is not None else 0
+        return self.core.store.incarnation if self.core is not None else 0
 
     def introduce_itself(self) -> None:
         """Contact every peer with an empty message, as a real manager does when it reconnects."""

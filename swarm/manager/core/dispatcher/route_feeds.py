@@ -131,7 +131,7 @@ class RouteFeeds:
             feed.large_message_sizes.append(len(data))
             self._queued_bytes += len(data)
         changed_ids = None if can_resume and network_ids == feed.network_ids else network_ids
-        feed.incarnation, feed.version = incarnation_of(view), view.store_version
+        feed.incarnation, feed.version = view.incarnation, view.store_version
         feed.network_ids, feed.is_new = network_ids, False
         return RouteUpdate(session_id, view.store_version, data, changed_ids, is_large)
 
@@ -144,7 +144,7 @@ class RouteFeeds:
         if feed.is_new and not feed.network_ids.keys() <= network_ids.keys():
             return False
         is_known = feed.version >= max(1, self.table.topics.oldest_version)
-        return is_known and feed.incarnation == incarnation_of(self._view)
+        return is_known and feed.incarnation == self._view.incarnation
 
     def _list_all(self, network_ids: Collection[str]) -> Iterator[bytes]:
         yield _COMPLETE
@@ -164,8 +164,3 @@ class RouteFeeds:
         for topic in feed.network_ids:
             if topic not in network_ids:
                 yield from topics.deletions_for_leaving(topic, {EVERYONE, *network_ids})
-
-
-def incarnation_of(view: View) -> int:
-    cluster = view.cluster()
-    return cluster.incarnation if cluster is not None else 0

@@ -16,7 +16,7 @@ from swarm import api
 from swarm.manager.core.data_paths import data_path_port
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
-from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate, incarnation_of
+from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
@@ -212,7 +212,7 @@ class Sessions:
         if routes is None:
             return SessionSend(session_id, answer)
         if routes.has_news:
-            answer.assignments.incarnation = incarnation_of(view)
+            answer.assignments.incarnation = view.incarnation
             answer.assignments.store_version = view.store_version
         return routes.attach_to(answer)
 
@@ -473,7 +473,7 @@ class Sessions:
         if not complete and not any(news):
             return None
         return api.Assignments(
-            incarnation=incarnation_of(view),
+            incarnation=view.incarnation,
             store_version=view.store_version,
             complete=complete,
             tasks=tasks,
@@ -506,7 +506,7 @@ def _unsent_revisions(
 def _is_behind(session: _Session, view: View) -> bool:
     """Return True if the agent has seen a newer cluster state than this manager has."""
     seen = (session.seen_incarnation, session.seen_revision)
-    return seen > (incarnation_of(view), view.store_version)
+    return seen > (view.incarnation, view.store_version)
 
 
 def _is_assigned(task: api.Task) -> bool:

@@ -188,6 +188,12 @@ class View(ABC):
     def nodes_not_ready(self) -> Collection[api.Node]:
         return self.find(api.Node, by_readiness, key=False)
 
+    @property
+    def incarnation(self) -> int:
+        """A counter that increases whenever the cluster is recreated, or 0 if not known yet."""
+        cluster = self.cluster()
+        return cluster.incarnation if cluster is not None else 0
+
     def manager_nodes(self) -> Collection[api.Node]:
         return self.find(api.Node, by_role, api.NODE_ROLE_MANAGER)
 
