@@ -1,0 +1,204 @@
+// The real use of CPU, memory and disk (decision 71). The chart library is loaded for the first chart.
+
+import { useEffect, useRef, useState } from "preact/hooks";
+import { bytes } from "../format.js";
+import { html } from "../hooks.js";
+import { ask } from "../socket.js";
+
+const REFRESH_MS = 10_000;
+// Scrolling changes the list of ids many times a second, and only the last list is asked for.
+const SETTLE_MS = 150;
+const HOUR_MS = 3_600_000;
+const CHART_HEIGHT = 64;
+
+/** @typedef {{cpu: number, memory: number, disk: number, cpuMax?: number, memoryMax?: number, diskMax?: number}} Usage */
+/** @typedef {(number | null)[]} Points The newest point comes first, and null is a gap. */
+
+const cores = (value) => String(Number(value.toFixed(value < 1 ? 2 : 1)));
+
+// A chart without a capacity reaches at least `topMin`, so that an idle service's noise stays flat.
+const RESOURCES = [
+  { key: "cpu", title: "CPU", format: cores, unit: " cores", topMin: 0.1 },
+  { key: "memory", title: "Memory", format: bytes, unit: "", topMin: 2 ** 20 },
+  { key: "disk", title: "Disk", format: bytes, unit: "", topMin: 2 ** 20 },
+];
+
+/**
+ * Return the latest usage of up to 100 nodes or services, by id. CPU is in cores, and the rest in bytes.
+ * An id is missing while its usage is unknown. `disk` is NaN if only the disk is unknown.
+ * @param {{nodes?: string[], services?: string[]}} ids
+ * @returns {Map<string, Usage>}
+ */
+export function useUsage({ nodes = [], services = [] }) {
+  const { usages = [] } = usePolledUsage({ nodes, services });
+  return new Map(
+    usages
+      .filter(({ cpu, isPartial }) => cpu[0] != null && !isPartial)
+      .map(({ id, cpu, memory, disk, capacity }) => [
+        id,
+        {
+          cpu: cpu[0],
+          memory: memory[0],
+          disk: disk[0] ?? NaN,
+          ...(capacity && { cpuMax: capacity.cpu, memoryMax: capacity.memory, diskMax: capacity.disk }),
+        },
+      ]),
+  );
+}
+
+/**
+ * The last hour of a node, or of the sum of some services. Both are given by id.
+ * @param {{node?: string, services?: string[]}} props
+ */
+export function UsageCharts({ node, services = [] }) {
+  const nodes = node ? [node] : [];
+  const { usages, stepMs, failure, isOutdated } = usePolledUsage({ nodes, services, history: true });
+  if (failure?.isRefused || !(node || services.length)) return null;
+  const usage = isOutdated ? undefined : usages?.[0];
+  const missing = node
+    ? "The node doesn't answer, and it keeps its own history."
+    : "Some nodes didn't report, so their share is missing.";
+  const note = failure ? `The usage can't be shown. ${failure.message}` : usage?.isPartial && missing;
+  return html`
+    <div class="usage">
+      <link rel="stylesheet" href="/static/vendor/uplot.css" />
+      <div class="usage-charts">
+        ${RESOURCES.map(
+          (resource) => html`
+          <${Chart} resource=${resource} points=${usage?.[resource.key]} stepMs=${stepMs}
+            capacity=${usage?.capacity?.[resource.key]} suffix=${!node && resource.key === "disk" ? " in volumes" : ""} />`,
+        )}
+      </div>
+      ${note && html`<p class="usage-note">${note}</p>`}
+    </div>
+  `;
+}
+
+/**
+ * Call "Usage" regularly while the tab is visible, and return the latest answer or `failure`.
+ * `isOutdated` is true while the answer is still that of an earlier request.
+ * A stream would take one of the few calls that a person may keep open.
+ * @param {{nodes: string[], services: string[], history?: boolean}} request
+ */
+function usePolledUsage(request) {
+  const key = JSON.stringify([request.nodes.toSorted(), request.services.toSorted()]);
+  const [answer, setAnswer] = useState(/** @type {any} */ ({}));
+  useEffect(() => {
+    if (!request.nodes.length && !request.services.length) return;
+    let isWanted = true;
+    let isAsking = false;
+    const refresh = async () => {
+      if (document.hidden || isAsking) return;
+      isAsking = true;
+      const result = await ask("Usage", request).catch((failure) => ({ failure }));
+      isAsking = false;
+      if (isWanted) setAnswer({ ...result, key });
+    };
+    const first = setTimeout(refresh, SETTLE_MS);
+    const later = setInterval(refresh, REFRESH_MS);
+    document.addEventListener("visibilitychange", refresh);
+    return () => {
+      isWanted = false;
+      clearTimeout(first);
+      clearInterval(later);
+      document.removeEventListener("visibilitychange", refresh);
+    };
+  }, [key]);
+  return { ...answer, isOutdated: answer.key !== key };
+}
+
+/** @param {{resource: typeof RESOURCES[0], points?: Points, stepMs: number, capacity?: number, suffix: string}} props */
+function Chart({ resource, points, stepMs, capacity, suffix }) {
+  const { title, format, unit, topMin } = resource;
+  const frame = useRef(/** @type {HTMLElement | null} */ (null));
+  const [pointedMs, setPointedMs] = useState(/** @type {number | null} */ (null));
+  const plot = usePlot(frame, setPointedMs);
+  const known = points?.filter((value) => value !== null) ?? [];
+  const peak = Math.max(0, ...known);
+  useEffect(() => {
+    const values = points?.toReversed() ?? [];
+    plot?.batch(() => {
+      plot.setData([values.map((_, index) => (index + 1 - values.length) * stepMs), values]);
+      plot.setScale("y", { min: 0, max: Math.max(capacity ?? topMin, capacity ? peak : peak * 1.15) });
+    });
+  }, [plot, points]);
+
+  const describe = (value) => `${format(value)}${capacity ? ` of ${format(capacity)}` : ""}${unit}${suffix}`;
+  const shown = points?.[pointedMs ? Math.round(-pointedMs / stepMs) : 0];
+  const time = pointedMs ? ` at ${new Date(Date.now() + pointedMs).toTimeString().slice(0, 5)}` : "";
+  const alternative = known.length
+    ? `${title} in the last hour: between ${format(Math.min(...known))} and ${describe(peak)}`
+    : `${title} in the last hour: no measurements`;
+  return html`
+    <figure>
+      <figcaption>
+        <span>${title}${time}</span>${" "}
+        <strong>${shown != null ? describe(shown) : points ? "not measured" : "…"}</strong>
+      </figcaption>
+      <div class="usage-plot" role="img" aria-label=${alternative} ref=${frame}></div>
+      <div class="usage-axis" aria-hidden="true">
+        <span>1 h ago</span>${known.length > 0 && html`<span>peak ${format(peak)}${unit}</span>`}<span>now</span>
+      </div>
+    </figure>
+  `;
+}
+
+/** Keep a plot in the frame, and return it once it exists. If the library doesn't load, only the text shows. */
+function usePlot(frame, onPoint) {
+  const [plot, setPlot] = useState(/** @type {import("uplot") | null} */ (null));
+  useEffect(() => {
+    const element = frame.current;
+    const scheme = matchMedia("(prefers-color-scheme: dark)");
+    const started = import("uplot").then(({ default: Plot }) => {
+      const created = new Plot(plotOptions(element, onPoint), [[], []], element);
+      const resizing = new ResizeObserver(() =>
+        created.setSize({ width: element.clientWidth, height: CHART_HEIGHT }),
+      );
+      resizing.observe(element);
+      scheme.onchange = () => created.redraw(false);
+      setPlot(created);
+      return () => (resizing.disconnect(), (scheme.onchange = null), created.destroy());
+    });
+    const stopping = started.catch(() => null);
+    return () => void stopping.then((stop) => stop?.());
+  }, []);
+  return plot;
+}
+
+/**
+ * Return the options of a plot whose x values are milliseconds from now. `onPoint` gets the x under the pointer.
+ * @returns {import("uplot").Options}
+ */
+function plotOptions(element, onPoint) {
+  const colour = (name) => () => getComputedStyle(element).getPropertyValue(name);
+  // A line can't show a point that has no neighbour, such as the very first one.
+  const findLonePoints = (plot) => {
+    const values = plot.data[1];
+    return [...values.keys()].filter(
+      (at) => values[at] != null && (values[at - 1] ?? values[at + 1]) == null,
+    );
+  };
+  return {
+    width: element.clientWidth,
+    height: CHART_HEIGHT,
+    padding: [3, 3, 1, 0],
+    legend: { show: false },
+    axes: [{ show: false }, { show: false }],
+    scales: { x: { time: false, range: [-HOUR_MS, 0] }, y: { auto: false } },
+    cursor: { y: false, drag: { x: false }, points: { show: false } },
+    series: [
+      {},
+      {
+        width: 1.5,
+        stroke: colour("--quiet"),
+        fill: colour("--track"),
+        points: { show: false, filter: findLonePoints, size: 4, fill: colour("--quiet") },
+      },
+    ],
+    hooks: {
+      setCursor: [
+        (plot) => onPoint((plot.cursor.left ?? -1) < 0 ? null : plot.posToVal(plot.cursor.left ?? 0, "x")),
+      ],
+    },
+  };
+}
