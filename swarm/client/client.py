@@ -527,6 +527,10 @@ class Cluster(_Calls):
         request = api.GetClusterRequest()
         return self._connection.call(lambda s: s.control.GetCluster, request, deadline_s).cluster
 
+    def get_usage(self, request: api.GetUsageRequest) -> Sequence[api.Usage]:
+        """Return the CPU, memory and disk that some nodes and services use, or have used."""
+        return self._connection.call(lambda s: s.control.GetUsage, request).usages
+
     def update(self, version: int, spec: api.ClusterSpec) -> api.ClusterView:
         request = api.UpdateClusterRequest(version=version, spec=spec)
         return self._connection.call(lambda s: s.control.UpdateCluster, request).cluster

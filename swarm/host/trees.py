@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,11 +30,15 @@ def tree_bytes(folder: Path, *, count_links: bool = False) -> int:
     A file with several hard links counts once, unless `count_links` is set. Files that can't be
     reached are ignored.
     """
+    return sum(file_sizes(folder, count_links=count_links))
+
+
+def file_sizes(folder: Path, *, count_links: bool = False) -> Iterator[int]:
+    """Yield the sizes that `tree_bytes` adds up, for a caller who may give up on a large tree."""
     try:
         device = folder.stat().st_dev
     except OSError:
-        return 0
-    taken = 0
+        return
     linked_inodes: set[int] = set()
     waiting = [str(folder)]
     while waiting:
@@ -49,5 +54,4 @@ def tree_bytes(folder: Path, *, count_links: bool = False) -> int:
                         if found.st_ino in linked_inodes:
                             continue
                         linked_inodes.add(found.st_ino)
-                    taken += found.st_blocks * BLOCK_BYTES
-    return taken
+                    yield found.st_blocks * BLOCK_BYTES

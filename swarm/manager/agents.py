@@ -15,6 +15,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from itertools import islice
 from typing import TypeVar
 
 import grpc.aio
@@ -22,11 +23,11 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.disk_pb2_grpc import DiskNodeStub
 from swarm.api.v1.network_pb2_grpc import NetworkNodeStub
-from swarm.api.v1.usage_pb2_grpc import TaskNodeStub
+from swarm.api.v1.usage_pb2_grpc import TaskNodeStub, UsageNodeStub
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import Background
 from swarm.manager.manager import Manager
-from swarm.model.limits import FROM_NODE
+from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, USAGE_REPORTS_MAX
 from swarm.model.message_limits import clamp_message
 from swarm.model.networks import has_networks
 
@@ -45,6 +46,8 @@ _USAGE_PERIOD_S = 1.0
 _USAGE_TIMEOUT_S = 2.0
 # Concurrent calls are limited so that they don't starve Raft on the event loop.
 _CONCURRENT_USAGE_CALLS = 100
+# A node's history changes every 30 s, or when a service is new there.
+_REPORT_KEPT_S = 5.0
 # Volume calls time out quickly because a user is waiting. Slow nodes finish in the background.
 _VOLUME_TIMEOUT_S = 4.0
 _PROGRESS_TIMEOUT_S = 1.0
@@ -165,6 +168,39 @@ async def _measure_usage(
     for usage in answer.tasks:
         usage.node_id = node_id
     return list(answer.tasks)
+
+
+class UsageReports:
+    """Fetches the usage histories of nodes. All callers share each answer for a few seconds."""
+
+    def __init__(self, agents: Agents) -> None:
+        self._agents = agents
+        self._fetch_by_node: dict[str, asyncio.Task[dict[str, api.NodeUsage | None]]] = {}
+
+    async def fetch(self, node_ids: Collection[str]) -> dict[str, api.NodeUsage]:
+        """Return the reports by node id. Nodes that are down, slow or over the limit have none."""
+        known = self._fetch_by_node
+        new = self._agents.addresses(key for key in node_ids if key not in known)
+        if addresses := dict(islice(new.items(), USAGE_REPORTS_MAX - len(known))):
+            fetch = asyncio.create_task(self._agents.ask(addresses, _ask_report, _USAGE_TIMEOUT_S))
+            known.update(dict.fromkeys(addresses, fetch))
+            fetch.get_loop().call_later(_REPORT_KEPT_S, self._forget_reports, addresses)
+        fetches = {key: known[key] for key in node_ids if key in known}
+        reports = {key: (await asyncio.shield(one)).get(key) for key, one in fetches.items()}
+        return {key: report for key, report in reports.items() if report is not None}
+
+    def _forget_reports(self, node_ids: Iterable[str]) -> None:
+        for node_id in node_ids:
+            del self._fetch_by_node[node_id]
+
+
+async def _ask_report(channel: grpc.aio.Channel, _node_id: str) -> api.NodeUsage | None:
+    try:
+        stub = UsageNodeStub(channel)
+        report = await stub.Report(api.NodeUsageRequest(), timeout=_USAGE_TIMEOUT_S)
+    except grpc.aio.AioRpcError:
+        return None  # An open dashboard would fill the log with the same failure.
+    return report if report.ByteSize() <= AGENT_MESSAGE_BYTES_MAX else None
 
 
 class NodeVolumes:

@@ -119,6 +119,11 @@ TASKS_MAX = 350_000
 # The number of tasks per node is capped, because the leader checks all of a node's tasks whenever
 # that node changes.
 TASKS_PER_NODE_MAX = 2_000
+# One call for the usage history asks at most this many nodes.
+USAGE_NODES_PER_CALL_MAX = 100
+# A manager keeps each node's usage history for a few seconds, and asks no node while it has this
+# many. That bounds its work however many dashboards are open.
+USAGE_REPORTS_MAX = 200
 # The maximum number of changes in a `--plan` preview. A plan this large takes a few seconds to
 # compute.
 PLANNED_CHANGES_MAX = 100_000
@@ -355,6 +360,8 @@ FROM_USER = FieldLimits(
         "DeployStackRequest.secrets": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.configs": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.networks": NETWORKS_PER_STACK_MAX,
+        "GetUsageRequest.node_ids": USAGE_NODES_PER_CALL_MAX,
+        "GetUsageRequest.service_ids": OBJECTS_PER_STACK_MAX,
         # A client looks up one image for each service of a stack.
         "ResolveImagesRequest.queries": OBJECTS_PER_STACK_MAX,
     },

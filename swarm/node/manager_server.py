@@ -15,7 +15,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background
-from swarm.manager.agents import Agents, NodeVolumes, Usages
+from swarm.manager.agents import Agents, NodeVolumes, UsageReports, Usages
 from swarm.manager.api.authorization import check_certificates
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
@@ -123,6 +123,7 @@ class ManagerServer:
             image_nodes=self._image_nodes,
             agents=agents,
             usages=usages,
+            usage_reports=UsageReports(agents),
             node_volumes=NodeVolumes(agents),
             rehearsals=rehearsals,
             problems=problems,

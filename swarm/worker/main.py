@@ -58,8 +58,10 @@ from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
+from swarm.worker.usage import UsageNode, UsageRecorder
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.serving import VolumeNode
+from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
 
 log = logging.getLogger(__name__)
@@ -265,7 +267,10 @@ class Process:
             Path(config.state_dir), choice.runtime, images, folders, core.tasks, self._deliver_event
         )
         images.server.serve_disk(partial(DiskNode, disk))
-        steps = self._serve_volumes(choice.runtime, folders, images)
+        sizes = VolumeSizes(choice.runtime.volumes)
+        usage = UsageRecorder(Path(config.state_dir), choice.runtime, sizes, core.tasks)
+        images.server.serve_usage(partial(UsageNode, usage))
+        steps = self._serve_volumes(choice.runtime, folders, sizes, images)
         image_port = await images.start(config.listen_host, config.advertise_host)
         dependencies = AgentDependencies(
             node_id=config.node_id,
@@ -302,6 +307,7 @@ class Process:
             lambda: api.Node(id=config.node_id, description=self._describe_node()),
         )
         background.spawn(disk.watch(lambda: self._config.clean_disk_above))
+        background.spawn(usage.run())
         background.spawn(control.serve(Path(config.state_dir)))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics
@@ -328,7 +334,9 @@ class Process:
             await agent.close()
             await images.close()
 
-    def _serve_volumes(self, runtime: Runtime, folders: Folders, images: NodeImages) -> Steps:
+    def _serve_volumes(
+        self, runtime: Runtime, folders: Folders, sizes: VolumeSizes, images: NodeImages
+    ) -> Steps:
         dependencies = StepDependencies(
             runtime=runtime,
             folders=folders,
@@ -342,7 +350,7 @@ class Process:
         )
         steps = Steps(dependencies)
         rescan = partial(self._deliver_event, events.VolumesRemoved())
-        images.server.serve_volumes(partial(VolumeNode, runtime, steps, rescan))
+        images.server.serve_volumes(partial(VolumeNode, runtime, steps, sizes, rescan))
         return steps
 
     def _images_changed(self) -> None:

@@ -49,7 +49,7 @@ class Vitals:
 
     def _measure_machine(self) -> events.MachineMeasured:
         disks = list(_measure_disks([self._folder, *self._runtime.data_folders]))
-        return events.MachineMeasured(disks, _measure_memory())
+        return events.MachineMeasured(disks, measure_memory())
 
     async def _check_runtime(self) -> str:
         try:
@@ -76,6 +76,6 @@ def _measure_disks(folders: Iterable[Path]) -> Iterator[events.DiskUse]:
         )
 
 
-def _measure_memory() -> events.Supply:
+def measure_memory() -> events.Supply:
     kib = dict(re.findall(r"^(Mem\w+): +(\d+)", Path("/proc/meminfo").read_text(), re.MULTILINE))
     return events.Supply(int(kib["MemAvailable"]) << 10, int(kib["MemTotal"]) << 10)

@@ -1,10 +1,11 @@
-"""A manager that only serves watches, of a made-up cluster in which tasks move all the time.
+"""A manager that only serves watches and usage, of a made-up cluster whose tasks move all the time.
 
 It lets the dashboard meet more nodes than a machine can run, and names that managers would refuse.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import random
 import threading
@@ -18,6 +19,7 @@ import grpc
 from google.protobuf.message import Message
 
 from swarm import api
+from swarm.model.usage import USAGE_POINTS
 
 TASKS_PER_SERVICE = 20
 _BATCHES_PER_S = 50
@@ -54,6 +56,9 @@ class MadeUpCluster:
         admin = api.GetCallerResponse(user=api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN)))
         streams["GetCaller"] = grpc.unary_unary_rpc_method_handler(
             lambda *_: admin.SerializeToString()
+        )
+        streams["GetUsage"] = grpc.unary_unary_rpc_method_handler(
+            _make_usage, api.GetUsageRequest.FromString, api.GetUsageResponse.SerializeToString
         )
         with ThreadPoolExecutor(8) as threads:
             server = grpc.server(threads)
@@ -130,6 +135,22 @@ class MadeUpCluster:
 
     def _new_id(self) -> str:
         return "".join(self._random.choices("0123456789abcdefghijklmnopqrstuvwxyz", k=25))
+
+
+def _make_usage(request: api.GetUsageRequest, _context: object) -> api.GetUsageResponse:
+    """Give each node and service the same wave, with a gap about half an hour ago."""
+    ages = range(USAGE_POINTS if request.history else 1)
+    wave = [math.nan if 50 <= age < 60 else 1.2 + math.sin(age / 7) for age in ages]
+    series = api.UsageSeries(
+        cpu_cores=wave,
+        memory_bytes=[2**33 + value * 2**30 for value in wave],
+        disk_bytes=[2**36 + value * 2**28 for value in wave],
+    )
+    capacity = api.UsageCapacity(cpu_cores=8, memory_bytes=2**35, disk_bytes=2**38)
+    service_ids = [""] if request.history and request.service_ids else request.service_ids
+    nodes = [api.Usage(id=key, series=series, capacity=capacity) for key in request.node_ids]
+    services = [api.Usage(id=key, series=series) for key in service_ids]
+    return api.GetUsageResponse(usages=nodes + services)
 
 
 def _serve(stream: Callable[[], Iterator[Message]]) -> grpc.RpcMethodHandler:

@@ -15,6 +15,7 @@ from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 from swarm.api.v1 import problem_pb2 as swarm_dot_api_dot_v1_dot_problem__pb2
 from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
+from swarm.api.v1 import usage_pb2 as swarm_dot_api_dot_v1_dot_usage__pb2
 from swarm.api.v1 import user_pb2 as swarm_dot_api_dot_v1_dot_user__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
@@ -490,6 +491,11 @@ class ControlStub:
                 '/swarm.api.v1.Control/Stats',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsResponse.FromString,
+                _registered_method=True)
+        self.GetUsage = channel.unary_unary(
+                '/swarm.api.v1.Control/GetUsage',
+                request_serializer=swarm_dot_api_dot_v1_dot_usage__pb2.GetUsageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_usage__pb2.GetUsageResponse.FromString,
                 _registered_method=True)
         self.DiskUsage = channel.unary_stream(
                 '/swarm.api.v1.Control/DiskUsage',
@@ -1115,6 +1121,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetUsage(self, request, context):
+        """Returns what the agents have recorded about some nodes and services. It asks at most 100 nodes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DiskUsage(self, request, context):
         """Measures what uses the disks, and sends one response for each node.
         """
@@ -1650,6 +1663,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Stats,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsResponse.SerializeToString,
+            ),
+            'GetUsage': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetUsage,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_usage__pb2.GetUsageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_usage__pb2.GetUsageResponse.SerializeToString,
             ),
             'DiskUsage': grpc.unary_stream_rpc_method_handler(
                     servicer.DiskUsage,
@@ -4125,6 +4143,33 @@ class Control:
             '/swarm.api.v1.Control/Stats',
             swarm_dot_api_dot_v1_dot_control__pb2.StatsRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.StatsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/GetUsage',
+            swarm_dot_api_dot_v1_dot_usage__pb2.GetUsageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_usage__pb2.GetUsageResponse.FromString,
             options,
             channel_credentials,
             insecure,

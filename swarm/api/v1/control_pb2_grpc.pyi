@@ -19,6 +19,7 @@ from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
+from swarm.api.v1 import usage_pb2 as _usage_pb2
 from swarm.api.v1 import user_pb2 as _user_pb2
 import abc as _abc_1
 import grpc as _grpc
@@ -150,6 +151,8 @@ class ControlStub:
     ServiceLogs: _grpc.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]
     Stats: _grpc.UnaryStreamMultiCallable[_control_pb2.StatsRequest, _control_pb2.StatsResponse]
     """Streams resource usage once a second."""
+    GetUsage: _grpc.UnaryUnaryMultiCallable[_usage_pb2.GetUsageRequest, _usage_pb2.GetUsageResponse]
+    """Returns what the agents have recorded about some nodes and services. It asks at most 100 nodes."""
     DiskUsage: _grpc.UnaryStreamMultiCallable[_disk_pb2.DiskUsageRequest, _disk_pb2.NodeDiskUsage]
     """Measures what uses the disks, and sends one response for each node."""
     Attach: _grpc.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]
@@ -277,6 +280,8 @@ class ControlAsyncStub(ControlStub):
     ServiceLogs: _aio.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]  # type: ignore[assignment]
     Stats: _aio.UnaryStreamMultiCallable[_control_pb2.StatsRequest, _control_pb2.StatsResponse]  # type: ignore[assignment]
     """Streams resource usage once a second."""
+    GetUsage: _aio.UnaryUnaryMultiCallable[_usage_pb2.GetUsageRequest, _usage_pb2.GetUsageResponse]  # type: ignore[assignment]
+    """Returns what the agents have recorded about some nodes and services. It asks at most 100 nodes."""
     DiskUsage: _aio.UnaryStreamMultiCallable[_disk_pb2.DiskUsageRequest, _disk_pb2.NodeDiskUsage]  # type: ignore[assignment]
     """Measures what uses the disks, and sends one response for each node."""
     Attach: _aio.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]  # type: ignore[assignment]
@@ -935,6 +940,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_control_pb2.StatsResponse], _abc.AsyncIterator[_control_pb2.StatsResponse]]:
         """Streams resource usage once a second."""
+
+    @_abc_1.abstractmethod
+    def GetUsage(
+        self,
+        request: _usage_pb2.GetUsageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_usage_pb2.GetUsageResponse, _abc.Awaitable[_usage_pb2.GetUsageResponse]]:
+        """Returns what the agents have recorded about some nodes and services. It asks at most 100 nodes."""
 
     @_abc_1.abstractmethod
     def DiskUsage(

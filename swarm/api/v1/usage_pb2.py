@@ -24,19 +24,39 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/usage.proto\x12\x0cswarm.api.v1\"\x8c\x02\n\tTaskUsage\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x16\n\x0emeasured_at_ns\x18\x03 \x01(\x03\x12\x14\n\x0c\x63pu_total_ns\x18\x04 \x01(\x04\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x04\x12\x1a\n\x12memory_limit_bytes\x18\x06 \x01(\x04\x12\x0c\n\x04pids\x18\x07 \x01(\r\x12\x1e\n\x16network_received_bytes\x18\x08 \x01(\x04\x12\x1a\n\x12network_sent_bytes\x18\t \x01(\x04\x12\x17\n\x0f\x64isk_read_bytes\x18\n \x01(\x04\x12\x1a\n\x12\x64isk_written_bytes\x18\x0b \x01(\x04\"\"\n\x0eMeasureRequest\x12\x10\n\x08task_ids\x18\x01 \x03(\t\"9\n\x0fMeasureResponse\x12&\n\x05tasks\x18\x01 \x03(\x0b\x32\x17.swarm.api.v1.TaskUsage2R\n\x08TaskNode\x12\x46\n\x07Measure\x12\x1c.swarm.api.v1.MeasureRequest\x1a\x1d.swarm.api.v1.MeasureResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/usage.proto\x12\x0cswarm.api.v1\"\x8c\x02\n\tTaskUsage\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x16\n\x0emeasured_at_ns\x18\x03 \x01(\x03\x12\x14\n\x0c\x63pu_total_ns\x18\x04 \x01(\x04\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x04\x12\x1a\n\x12memory_limit_bytes\x18\x06 \x01(\x04\x12\x0c\n\x04pids\x18\x07 \x01(\r\x12\x1e\n\x16network_received_bytes\x18\x08 \x01(\x04\x12\x1a\n\x12network_sent_bytes\x18\t \x01(\x04\x12\x17\n\x0f\x64isk_read_bytes\x18\n \x01(\x04\x12\x1a\n\x12\x64isk_written_bytes\x18\x0b \x01(\x04\"\"\n\x0eMeasureRequest\x12\x10\n\x08task_ids\x18\x01 \x03(\t\"9\n\x0fMeasureResponse\x12&\n\x05tasks\x18\x01 \x03(\x0b\x32\x17.swarm.api.v1.TaskUsage\"J\n\x0bUsageSeries\x12\x11\n\tcpu_cores\x18\x01 \x03(\x02\x12\x14\n\x0cmemory_bytes\x18\x02 \x03(\x02\x12\x12\n\ndisk_bytes\x18\x03 \x03(\x02\"L\n\rUsageCapacity\x12\x11\n\tcpu_cores\x18\x01 \x01(\x02\x12\x14\n\x0cmemory_bytes\x18\x02 \x01(\x02\x12\x12\n\ndisk_bytes\x18\x03 \x01(\x02\"\x12\n\x10NodeUsageRequest\"\xeb\x01\n\tNodeUsage\x12-\n\x08\x63\x61pacity\x18\x01 \x01(\x0b\x32\x1b.swarm.api.v1.UsageCapacity\x12*\n\x07machine\x18\x02 \x01(\x0b\x32\x19.swarm.api.v1.UsageSeries\x12\x37\n\x08services\x18\x03 \x03(\x0b\x32%.swarm.api.v1.NodeUsage.ServicesEntry\x1aJ\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12(\n\x05value\x18\x02 \x01(\x0b\x32\x19.swarm.api.v1.UsageSeries:\x02\x38\x01\"I\n\x0fGetUsageRequest\x12\x10\n\x08node_ids\x18\x01 \x03(\t\x12\x13\n\x0bservice_ids\x18\x02 \x03(\t\x12\x0f\n\x07history\x18\x03 \x01(\x08\"7\n\x10GetUsageResponse\x12#\n\x06usages\x18\x01 \x03(\x0b\x32\x13.swarm.api.v1.Usage\"\x81\x01\n\x05Usage\x12\n\n\x02id\x18\x01 \x01(\t\x12)\n\x06series\x18\x02 \x01(\x0b\x32\x19.swarm.api.v1.UsageSeries\x12-\n\x08\x63\x61pacity\x18\x03 \x01(\x0b\x32\x1b.swarm.api.v1.UsageCapacity\x12\x12\n\nis_partial\x18\x04 \x01(\x08\x32N\n\tUsageNode\x12\x41\n\x06Report\x12\x1e.swarm.api.v1.NodeUsageRequest\x1a\x17.swarm.api.v1.NodeUsage2R\n\x08TaskNode\x12\x46\n\x07Measure\x12\x1c.swarm.api.v1.MeasureRequest\x1a\x1d.swarm.api.v1.MeasureResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.usage_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_NODEUSAGE_SERVICESENTRY']._loaded_options = None
+  _globals['_NODEUSAGE_SERVICESENTRY']._serialized_options = b'8\001'
   _globals['_TASKUSAGE']._serialized_start=43
   _globals['_TASKUSAGE']._serialized_end=311
   _globals['_MEASUREREQUEST']._serialized_start=313
   _globals['_MEASUREREQUEST']._serialized_end=347
   _globals['_MEASURERESPONSE']._serialized_start=349
   _globals['_MEASURERESPONSE']._serialized_end=406
-  _globals['_TASKNODE']._serialized_start=408
-  _globals['_TASKNODE']._serialized_end=490
+  _globals['_USAGESERIES']._serialized_start=408
+  _globals['_USAGESERIES']._serialized_end=482
+  _globals['_USAGECAPACITY']._serialized_start=484
+  _globals['_USAGECAPACITY']._serialized_end=560
+  _globals['_NODEUSAGEREQUEST']._serialized_start=562
+  _globals['_NODEUSAGEREQUEST']._serialized_end=580
+  _globals['_NODEUSAGE']._serialized_start=583
+  _globals['_NODEUSAGE']._serialized_end=818
+  _globals['_NODEUSAGE_SERVICESENTRY']._serialized_start=744
+  _globals['_NODEUSAGE_SERVICESENTRY']._serialized_end=818
+  _globals['_GETUSAGEREQUEST']._serialized_start=820
+  _globals['_GETUSAGEREQUEST']._serialized_end=893
+  _globals['_GETUSAGERESPONSE']._serialized_start=895
+  _globals['_GETUSAGERESPONSE']._serialized_end=950
+  _globals['_USAGE']._serialized_start=953
+  _globals['_USAGE']._serialized_end=1082
+  _globals['_USAGENODE']._serialized_start=1084
+  _globals['_USAGENODE']._serialized_end=1162
+  _globals['_TASKNODE']._serialized_start=1164
+  _globals['_TASKNODE']._serialized_end=1246
 # @@protoc_insertion_point(module_scope)

@@ -25,6 +25,81 @@ if _version_not_supported:
     )
 
 
+class UsageNodeStub:
+    """The agent's service that managers call to read its history.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.Report = channel.unary_unary(
+                '/swarm.api.v1.UsageNode/Report',
+                request_serializer=swarm_dot_api_dot_v1_dot_usage__pb2.NodeUsageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_usage__pb2.NodeUsage.FromString,
+                _registered_method=True)
+
+
+class UsageNodeServicer:
+    """The agent's service that managers call to read its history.
+    """
+
+    def Report(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_UsageNodeServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'Report': grpc.unary_unary_rpc_method_handler(
+                    servicer.Report,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_usage__pb2.NodeUsageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_usage__pb2.NodeUsage.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'swarm.api.v1.UsageNode', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('swarm.api.v1.UsageNode', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class UsageNode:
+    """The agent's service that managers call to read its history.
+    """
+
+    @staticmethod
+    def Report(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.UsageNode/Report',
+            swarm_dot_api_dot_v1_dot_usage__pb2.NodeUsageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_usage__pb2.NodeUsage.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+
 class TaskNodeStub:
     """The agent's service that managers call to measure tasks.
     """

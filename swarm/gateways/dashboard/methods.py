@@ -5,6 +5,7 @@ Methods that are named after the control API return its messages in protobuf's J
 
 from __future__ import annotations
 
+import math
 import queue
 import secrets
 from collections.abc import Callable, Iterator
@@ -20,6 +21,7 @@ from swarm.gateways.dashboard.changes import Change, apply_change, plan_change, 
 from swarm.gateways.dashboard.rows import loss_row
 from swarm.model.docker.json_values import Json
 from swarm.model.units import NS_PER_MS
+from swarm.model.usage import USAGE_STEP_S
 from swarm.model.users import record_to_json
 
 # The page keeps as many events.
@@ -68,6 +70,33 @@ def _follow_stats(call: Call) -> Iterator[Json]:
     running = [view.task.id for view in views if view.task.status.state == api.TASK_STATE_RUNNING]
     if running:
         yield from map(MessageToDict, call.client.tasks.stats(api.StatsRequest(references=running)))
+
+
+def _get_usage(call: Call) -> Iterator[Json]:
+    """Yield the usage of nodes and services. A gap is null, because JSON has no NaN."""
+
+    def to_json(value: float) -> float | None:
+        return value if math.isfinite(value) else None
+
+    request = api.GetUsageRequest(
+        node_ids=call.request["nodes"],
+        service_ids=call.request["services"],
+        history=call.request.get("history", False),
+    )
+    rows = [
+        {
+            "id": usage.id,
+            "isPartial": usage.is_partial,
+            "cpu": list(map(to_json, usage.series.cpu_cores)),
+            "memory": list(map(to_json, usage.series.memory_bytes)),
+            "disk": list(map(to_json, usage.series.disk_bytes)),
+            "cpuMax": to_json(usage.capacity.cpu_cores),
+            "memoryMax": to_json(usage.capacity.memory_bytes),
+            "diskMax": to_json(usage.capacity.disk_bytes),
+        }
+        for usage in call.client.cluster.get_usage(request)
+    ]
+    yield {"usages": rows, "stepMs": USAGE_STEP_S * 1000}
 
 
 def _follow_logs(call: Call) -> Iterator[Json]:
@@ -138,6 +167,7 @@ METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
     "Events": _follow_events,
     "Audit": _follow_audit,
     "Stats": _follow_stats,
+    "Usage": _get_usage,
     "History": _list_history,
     "ServiceLogs": _follow_logs,
     "Attach": _attach,

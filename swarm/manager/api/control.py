@@ -21,6 +21,7 @@ from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.api.transfers import TransferMethods
+from swarm.manager.api.usage import UsageMethods
 from swarm.manager.api.users import UserMethods
 from swarm.manager.api.volumes import VolumeMethods
 from swarm.manager.api.watch import WatchMethods
@@ -47,6 +48,7 @@ class ControlApi(
     StackMethods,
     TaskMethods,
     TransferMethods,
+    UsageMethods,
     UserMethods,
     VolumeMethods,
     WatchMethods,

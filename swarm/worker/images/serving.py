@@ -22,7 +22,11 @@ from swarm.api.v1.container_pb2_grpc import add_ContainerNodeServicer_to_server
 from swarm.api.v1.disk_pb2_grpc import DiskNodeServicer, add_DiskNodeServicer_to_server
 from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.pipe_pb2_grpc import add_VolumePeerServicer_to_server
-from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
+from swarm.api.v1.usage_pb2_grpc import (
+    UsageNodeServicer,
+    add_TaskNodeServicer_to_server,
+    add_UsageNodeServicer_to_server,
+)
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.host.keepalive import SERVER_KEEPALIVE
 from swarm.images.insecure import InsecureRegistries
@@ -83,6 +87,7 @@ _ALLOWED: Final = {
     "/swarm.api.v1.NetworkNode/Examine": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.DiskNode/{n}": frozenset({Role.MANAGER}) for n in ("Measure", "Prune")},
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
+    "/swarm.api.v1.UsageNode/Report": frozenset({Role.MANAGER}),
     **{
         f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER})
         for n in ("List", "Remove", "Progress", "ReadRepository")
@@ -91,7 +96,7 @@ _ALLOWED: Final = {
 }
 # Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
 _OF_ANY_MANAGER: Final = frozenset(
-    {"Prune", "Measure", "Examine", "List", "Remove", "Progress", *_CONTAINER_METHODS}
+    {"Prune", "Measure", "Report", "Examine", "List", "Remove", "Progress", *_CONTAINER_METHODS}
 )
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
@@ -130,6 +135,10 @@ class ImageServer:
     def serve_disk(self, new_servicer: Callable[[Guard], DiskNodeServicer]) -> None:
         """Add the service that measures and prunes the disk. Call this before `start`."""
         add_DiskNodeServicer_to_server(new_servicer(self._guard), self._server)
+
+    def serve_usage(self, new_servicer: Callable[[Guard], UsageNodeServicer]) -> None:
+        """Add the service that reports the last hour of usage. Call this before `start`."""
+        add_UsageNodeServicer_to_server(new_servicer(self._guard), self._server)
 
     def serve_volumes(self, new_servicer: Callable[[Guard], VolumeNode]) -> None:
         """Add the services for volumes and their transfers. Call this before `start`."""

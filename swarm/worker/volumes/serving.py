@@ -13,6 +13,7 @@ from swarm.host.uninterrupted import uninterrupted
 from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
+from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import Steps
 
 
@@ -20,10 +21,16 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     """Serves volume requests, and calls `rescan` when the node's report may be out of date."""
 
     def __init__(
-        self, runtime: Runtime, steps: Steps, rescan: Callable[[], None], guard: Guard
+        self,
+        runtime: Runtime,
+        steps: Steps,
+        sizes: VolumeSizes,
+        rescan: Callable[[], None],
+        guard: Guard,
     ) -> None:
         self._steps = steps
         self._runtime = runtime
+        self._sizes = sizes
         self._rescan = rescan
         self._guard = guard
 
@@ -34,6 +41,7 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
             # A user may deploy right after `volume ls`, and the scheduler needs the same list.
             self._rescan()
             volumes = await self._runtime.volumes.list()
+            self._sizes.fill_sizes(volumes)
             return api.NodeVolumesResponse(
                 volumes=volumes, kept=await self._steps.folders.list_kept()
             )

@@ -20,6 +20,7 @@ from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.serving import VolumeNode
+from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
 from tests.support.image_node import a_node_bundle
 
@@ -50,7 +51,13 @@ class StepNode:
             )
         )  # fmt: skip
         self.images.server.serve_volumes(
-            partial(VolumeNode, self.runtime, self.steps, lambda: None)
+            partial(
+                VolumeNode,
+                self.runtime,
+                self.steps,
+                VolumeSizes(self.runtime.volumes),
+                lambda: None,
+            )
         )
         self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
         self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}

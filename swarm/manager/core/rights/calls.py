@@ -41,7 +41,7 @@ _METHODS_BY_ROLE = {
         GetService ListServices ServiceHistory StackHistory GetTask ListTasks ServiceLogs Explain
         GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
         GetImage ListImages ListVolumes ListBackups ListTransfers
-        Stats DiskUsage Watch WatchProblems Events
+        Stats GetUsage DiskUsage Watch WatchProblems Events
     """,
     api.USER_ROLE_DEPLOYER: """
         CreateService UpdateService RunService RemoveService Plan

@@ -46,7 +46,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.ClusterSpec, api.NetworkSettings, api.NodeSpec, api.NodeStatus, api.EngineDescription,
     api.NodeImages, api.NodeVolume, api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
     api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.DiskItem, api.ImageBlob,
-    api.KeptFolder, api.TransferProgress, api.FormerRoot,
+    api.KeptFolder, api.TransferProgress, api.FormerRoot, api.Usage,
     # The handlers of these answers return only what concerns the caller.
     api.GetCallerResponse, api.AuditResponse,
     # `check_call` has made sure that these parts are about the caller's own objects.
@@ -88,7 +88,8 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     "keeper_node_ids platforms registry_digests build_digests",
     api.GetImageResponse: "image layer_bytes",
     # `volume prune` skips other stacks' volumes, because it doesn't see that they are dangling.
-    api.Volume: "name node_id driver created_at_ns labels in_use hostname id meta status is_lost",
+    api.Volume: "name node_id driver created_at_ns labels in_use hostname id meta status is_lost "
+    "size_bytes",
     api.TransferView: "transfer hostname to_hostname services progress",
     api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",
     api.BackupTarget: "id meta name",

@@ -34,13 +34,13 @@ export function useUsage({ nodes = [], services = [] }) {
   return new Map(
     usages
       .filter(({ cpu, isPartial }) => cpu[0] != null && !isPartial)
-      .map(({ id, cpu, memory, disk, capacity }) => [
+      .map(({ id, cpu, memory, disk, cpuMax, memoryMax, diskMax }) => [
         id,
         {
           cpu: cpu[0],
           memory: memory[0],
           disk: disk[0] ?? NaN,
-          ...(capacity && { cpuMax: capacity.cpu, memoryMax: capacity.memory, diskMax: capacity.disk }),
+          ...(cpuMax && { cpuMax, memoryMax, diskMax }),
         },
       ]),
   );
@@ -66,7 +66,7 @@ export function UsageCharts({ node, services = [] }) {
         ${RESOURCES.map(
           (resource) => html`
           <${Chart} resource=${resource} points=${usage?.[resource.key]} stepMs=${stepMs}
-            capacity=${usage?.capacity?.[resource.key]} suffix=${!node && resource.key === "disk" ? " in volumes" : ""} />`,
+            capacity=${usage?.[`${resource.key}Max`]} suffix=${!node && resource.key === "disk" ? " in volumes" : ""} />`,
         )}
       </div>
       ${note && html`<p class="usage-note">${note}</p>`}
@@ -119,7 +119,7 @@ function Chart({ resource, points, stepMs, capacity, suffix }) {
     const values = points?.toReversed() ?? [];
     plot?.batch(() => {
       plot.setData([values.map((_, index) => (index + 1 - values.length) * stepMs), values]);
-      plot.setScale("y", { min: 0, max: Math.max(capacity ?? topMin, capacity ? peak : peak * 1.15) });
+      plot.setScale("y", { min: 0, max: capacity || Math.max(topMin, peak * 1.15) });
     });
   }, [plot, points]);
 
