@@ -59,6 +59,14 @@ protos-check: venv  ## check that the generated code in swarm/api/v1 matches pro
 .PHONY: check
 check: lint protos-check test  ## run lint and the quick tests, which need no root
 
+.PHONY: release
+release: protos-check  ## check the tree, and build the wheel, its source and their checksums in dist/
+	@$(BIN)/python deploy/release.py
+
+.PHONY: upgrade-data
+upgrade-data: venv  ## keep a state folder and a backup of this version in tests/upgrades, as root
+	$(BIN)/python -m tests.support.upgrades.write
+
 .PHONY: lock
 lock:  ## regenerate requirements*.txt from pyproject.toml, with hashes for all platforms (needs uv)
 	uv pip compile $(LOCK_OPTIONS) pyproject.toml -o requirements.txt

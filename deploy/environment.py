@@ -5,6 +5,7 @@ Options:
     --test            install in editable mode, with the packages that ./tests/run needs
     --dev             like --test, and add the linters, the browser driver and the site builder
     --venv DIR        use DIR instead of .venv
+    --wheel FILE      install this wheel of a release, and not the checkout
     --wheelhouse DIR  install offline from a folder of wheels
     --root DIR        install under DIR, which will become another machine's root
 
@@ -26,6 +27,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import zipfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -44,17 +46,23 @@ def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("--test", action="store_true", help="add the packages of ./tests/run")
     parser.add_argument("--dev", action="store_true", help="add the tools of all tests and checks")
+    parser.add_argument("--wheel", type=Path, help="install this wheel of a release")
     parser.add_argument("--venv", type=Path, default=ROOT / ".venv", help="where to make it")
     parser.add_argument("--wheelhouse", type=Path, help="a folder of wheels to install from")
     parser.add_argument("--root", type=Path, help="put the environment below this folder")
     given = parser.parse_args()
+    if given.wheel and (given.test or given.dev):
+        parser.error("--wheel can't be used with --test or --dev")
     folder = given.venv.absolute()
     if given.root is not None:
         folder = given.root.absolute() / folder.relative_to("/")
     try:
-        # The path must be absolute, because pip runs in the checkout.
+        # The paths must be absolute, because pip runs in the checkout.
         wheelhouse = given.wheelhouse.absolute() if given.wheelhouse is not None else None
-        environment = Environment(folder, wheelhouse)
+        wheel = given.wheel.absolute() if given.wheel is not None else None
+        if wheel is not None:
+            check_wheel(wheel)
+        environment = Environment(folder, wheelhouse, wheel)
         environment.make(DEV if given.dev else TEST if given.test else BASE)
         if given.root is not None:
             environment.move_to(given.venv)
@@ -69,9 +77,10 @@ def main() -> int:
 class Environment:
     """A virtual environment, with a stamp file that records the last successful install."""
 
-    def __init__(self, folder: Path, wheelhouse: Path | None = None) -> None:
+    def __init__(self, folder: Path, wheelhouse: Path | None, wheel: Path | None) -> None:
         self.folder = folder
         self.wheelhouse = wheelhouse
+        self.wheel = wheel
         self.python = folder / "bin" / "python"
         self.stamp = folder / "swarm-stamp"
 
@@ -82,16 +91,23 @@ class Environment:
             compile_checkout()
 
     def install(self, requirements: Path) -> None:
-        stamp = compute_stamp(requirements)
+        stamp = compute_stamp(requirements, self.wheel)
         if not self.is_usable():
             self.create()
         self.stamp.unlink(missing_ok=True)
         print(f"Installing the packages of {requirements.name} into {self.folder}", flush=True)
         self.pip_install(*LOCKED, str(requirements))
-        self.install_swarm(editable=requirements != BASE)
+        # Before 0.2.0, the distribution was named swarm. pip would leave its files in place.
+        if any(self.folder.glob("lib/*/site-packages/swarm-0.1.*.dist-info")):
+            run(str(self.python), *PIP, "uninstall", "--yes", "swarm")
+        if self.wheel is None:
+            self.install_checkout(editable=requirements != BASE)
+        else:
+            print(f"Installing {self.wheel.name}", flush=True)
+            self.pip_install("--no-deps", "--force-reinstall", str(self.wheel))
         self.stamp.write_text(stamp)
 
-    def install_swarm(self, editable: bool) -> None:
+    def install_checkout(self, editable: bool) -> None:
         """Build and install the checkout, with tools that don't stay in the environment.
 
         pip's own build isolation would download the newest tools, and wouldn't verify their hashes.
@@ -110,7 +126,7 @@ class Environment:
         if not self.stamp.exists() or not self.is_usable():
             return False
         sufficient = REQUIREMENTS[REQUIREMENTS.index(requirements) :]
-        return self.stamp.read_text() in map(compute_stamp, sufficient)
+        return self.stamp.read_text() in (compute_stamp(one, self.wheel) for one in sufficient)
 
     def is_usable(self) -> bool:
         """Return True if the environment has pip and the same Python version as this script."""
@@ -168,12 +184,34 @@ def compile_checkout() -> None:
     compileall.compile_dir(ROOT / "swarm", quiet=2)
 
 
-def compute_stamp(requirements: Path) -> str:
+def check_wheel(wheel: Path) -> None:
+    """Raise SetupError unless the wheel was released with the files around this script."""
+    release = describe_source().partition("+")[0]
+    pinned = f"swarm_cluster-{release}.dist-info/extra_metadata/requirements.txt"
+    try:
+        with zipfile.ZipFile(wheel) as archive:
+            is_ours = pinned in archive.namelist() and archive.read(pinned) == BASE.read_bytes()
+    except zipfile.BadZipFile:
+        raise SetupError(f"{wheel} is damaged, or is not a wheel. Download it again.") from None
+    if not is_ours:
+        raise SetupError(
+            f"{wheel.name} doesn't belong to these scripts, which are from swarm-cluster "
+            f"{release}. Use the wheel and the source archive of the same release."
+        )
+
+
+def describe_source() -> str:
+    return runpy.run_path(str(ROOT / "deploy" / "wheel" / "version.py"))["describe_source"]()
+
+
+def compute_stamp(requirements: Path, wheel: Path | None = None) -> str:
     """Return two lines that identify the packages and the installed source code."""
-    source = "checkout"
-    if requirements == BASE:
-        version = runpy.run_path(str(ROOT / "deploy" / "wheel" / "version.py"))["describe_source"]()
-        source = f"{hash_files(source_files())} {version}"
+    if wheel is not None:
+        source = hashlib.sha256(wheel.read_bytes()).hexdigest()
+    elif requirements == BASE:
+        source = f"{hash_files(source_files())} {describe_source()}"
+    else:
+        source = "checkout"
     return f"{hash_files([requirements])}\n{source}\n"
 
 

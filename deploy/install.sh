@@ -1,11 +1,12 @@
 #!/bin/sh
 # Install swarmd on this machine, with its virtual environment, user, group, folders and systemd unit.
 # Run this as root on Debian, Ubuntu or Fedora. A second run changes nothing. If you run it from a
-# newer checkout, it upgrades the node, and tasks keep running.
+# newer release or checkout, it upgrades the node, and tasks keep running.
 #
 #   deploy/install.sh --init                         create a new cluster
 #   deploy/install.sh --join TOKEN HOST[:PORT]       join a cluster. If TOKEN is -, read it from stdin
 #   deploy/install.sh                                only install and start swarmd
+#   deploy/install.sh --wheel FILE                   install a release's wheel, and not this folder's code
 set -eu
 # swarmctl must talk to this machine, even if your shell points it to another cluster.
 unset SWARM_HOST SWARM_LOCAL_DIR
@@ -21,6 +22,7 @@ Options:
       --join TOKEN HOST[:PORT]
                               Join a cluster. If TOKEN is -, read it from stdin
       --advertise-addr ADDR   Address or interface at which other nodes reach this one
+      --wheel FILE            Install this wheel of a release. SHA256SUMS must be next to it
       --wheelhouse DIR        Install Python packages from this folder, without an index
       --venv DIR              Use an environment that deploy/environment.py has created
       --root DIR              Install under DIR and start nothing, to build a package or image.
@@ -37,14 +39,26 @@ say() { printf '%s\n' "$*"; }
 fail() { printf 'install.sh: %s\n' "$1" >&2; exit "${2:-1}"; }
 operand() { [ "$2" -gt "$3" ] || fail "$1 needs $4. See --help." 125; }
 
+# This uses no Python, because it runs before any package is installed.
+verify_wheel() {
+    sums=$(dirname "$wheel")/SHA256SUMS name=$(basename "$wheel")
+    [ -f "$wheel" ] || fail "$wheel doesn't exist."
+    [ -f "$sums" ] || fail "$sums doesn't exist. Copy it from the release."
+    expected=$(name=$name awk '$2 == ENVIRON["name"] { print $1 }' "$sums")
+    [ -n "$expected" ] || fail "$sums doesn't list $name. Use the files of one release."
+    [ "$(sha256sum <"$wheel")" = "$expected  -" ] ||
+        fail "$wheel doesn't match its checksum in SHA256SUMS. Download it again."
+}
+
 here=$(cd "$(dirname "$0")" && pwd)
-mode="" token="" remote="" advertise="" wheelhouse="" venv="" root="${DESTDIR:-}"
+mode="" token="" remote="" advertise="" wheel="" wheelhouse="" venv="" root="${DESTDIR:-}"
 start=yes systemd=yes packages=yes
 while [ $# -gt 0 ]; do
     case $1 in
         --init) mode=init ;;
         --join) operand --join $# 2 "TOKEN HOST[:PORT]"; mode=join token=$2 remote=$3; shift 2 ;;
         --advertise-addr) operand "$1" $# 1 ADDR; advertise=$2; shift ;;
+        --wheel) operand "$1" $# 1 FILE; wheel=$2; shift ;;
         --wheelhouse) operand "$1" $# 1 DIR; wheelhouse=$2; shift ;;
         --venv) operand "$1" $# 1 DIR; venv=$2; shift ;;
         --root) operand "$1" $# 1 DIR; root=$2; shift ;;
@@ -57,6 +71,8 @@ while [ $# -gt 0 ]; do
     shift
 done
 [ -d "${venv:-/}" ] || fail "$venv doesn't exist. Create it with deploy/environment.py --venv $venv"
+[ -z "$wheel" ] || [ -z "$venv" ] || fail "--wheel can't be used with --venv." 125
+[ -z "$wheel" ] || verify_wheel
 root=${root%/}
 if [ -n "$root" ]; then
     start=no packages=no
@@ -130,6 +146,7 @@ make_environment() {
     before=$(cat "$root$venv/swarm-stamp" 2>/dev/null || true)
     set -- --venv "$venv"
     [ -z "$root" ] || set -- "$@" --root "$root"
+    [ -z "$wheel" ] || set -- "$@" --wheel "$wheel"
     [ -z "$wheelhouse" ] || set -- "$@" --wheelhouse "$wheelhouse"
     "$python" "$here/environment.py" "$@"
     [ "$before" = "$(cat "$root$venv/swarm-stamp")" ] || note_change

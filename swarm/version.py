@@ -1,4 +1,4 @@
-"""The version of this package, with its commit if that is known, such as "0.1.0+g1a2b3c4d".
+"""The version of this package, with its commit, such as "0.2.0+g1a2b3c4d".
 
 deploy/wheel/hook.py replaces this file with a constant. An editable installation runs it for each
 command, so it reads Git's files and doesn't start git.
@@ -6,7 +6,7 @@ command, so it reads Git's files and doesn't start git.
 
 from pathlib import Path
 
-_RELEASE = "0.1.0"
+_RELEASE = "0.2.0"
 _ARCHIVED_COMMIT = "$Format:%H$"  # `git archive` fills this in
 
 
@@ -33,4 +33,5 @@ except (OSError, UnicodeError, IndexError):
 if not _ARCHIVED_COMMIT.startswith("$"):
     _commit = _ARCHIVED_COMMIT
 
-VERSION = f"{_RELEASE}+g{_commit[:8]}" if _commit else _RELEASE
+# Only the files of `make release` have a version without "+".
+VERSION = f"{_RELEASE}+g{_commit[:8]}" if _commit else f"{_RELEASE}+unknown"

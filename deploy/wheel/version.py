@@ -13,13 +13,14 @@ INSTALLED = ("swarm", "pyproject.toml", "requirements.txt")
 
 
 def describe_source() -> str:
-    """Return a version such as "0.1.0+g1a2b3c4d". It ends in ".dirty" if the code has changes.
+    """Return a version such as "0.2.0+g1a2b3c4d". It ends in ".dirty" if the code has changes.
 
     If git is missing or fails, return the version of swarm/version.py, which sees no changes.
     """
     version = runpy.run_path(str(ROOT / "swarm" / "version.py"))["VERSION"]
     lines = read_git_status()
-    if not lines or lines[0].endswith("(initial)"):
+    # A release's source keeps its version, even if the user has committed it to a repository.
+    if "+" not in version or not lines or lines[0].endswith("(initial)"):
         return version
     release, commit = version.partition("+")[0], lines[0].removeprefix("# branch.oid ")
     is_dirty = any(not line.startswith("#") for line in lines)

@@ -241,6 +241,7 @@ def contents(root: Path) -> dict[str, tuple[int, bytes]]:
         (["--join", "TOKEN"], "--join needs TOKEN HOST[:PORT]"),
         (["--root", "/nowhere", "--init"], "--init can't be used with"),
         (["--venv", "/nowhere", "--no-start"], "/nowhere doesn't exist"),
+        (["--wheel", "/nowhere", "--no-start"], "/nowhere doesn't exist"),
         (["--frobnicate"], "Unknown option --frobnicate"),
     ],
 )

@@ -66,7 +66,7 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def test_version_follows_the_checkout(checkout: Path) -> None:
-    assert editable_version(checkout) == build_version(checkout) == RELEASE
+    assert editable_version(checkout) == build_version(checkout) == f"{RELEASE}+unknown"
     first = commit(checkout)
     assert editable_version(checkout) == build_version(checkout) == first
     git(checkout, "pack-refs", "--all")
@@ -129,7 +129,7 @@ def test_archive_names_its_commit_but_a_copy_does_not(checkout: Path) -> None:
         shutil.copytree(checkout / name, copy / name)
     commit(checkout)
     assert editable_version(archive) == build_version(archive) == version
-    assert editable_version(copy) == build_version(copy) == RELEASE
+    assert editable_version(copy) == build_version(copy) == f"{RELEASE}+unknown"
 
 
 def test_wheel_from_source_archive_has_version_and_schema(checkout: Path, tmp_path: Path) -> None:
@@ -137,9 +137,9 @@ def test_wheel_from_source_archive_has_version_and_schema(checkout: Path, tmp_pa
     (checkout / "swarm/new.py").touch()
     subprocess.run(["tar", "-xf", build(checkout, "sdist")], cwd=tmp_path, check=True)
 
-    built = build(tmp_path / f"swarm-{version}", "wheel")
+    built = build(tmp_path / f"swarm_cluster-{version}", "wheel")
 
-    assert built.name == f"swarm-{version}-py3-none-any.whl"
+    assert built.name == f"swarm_cluster-{version}-py3-none-any.whl"
     with zipfile.ZipFile(built) as wheel:
         assert wheel.read("swarm/version.py").decode() == f'VERSION = "{version}"\n'
         assert "swarm/compose/vendor/compose-spec.json" in wheel.namelist()
