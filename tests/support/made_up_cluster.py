@@ -19,6 +19,7 @@ import grpc
 from google.protobuf.message import Message
 
 from swarm import api
+from swarm.host.keepalive import SERVER_KEEPALIVE
 from swarm.model.usage import USAGE_POINTS
 
 TASKS_PER_SERVICE = 20
@@ -61,7 +62,7 @@ class MadeUpCluster:
             _make_usage, api.GetUsageRequest.FromString, api.GetUsageResponse.SerializeToString
         )
         with ThreadPoolExecutor(8) as threads:
-            server = grpc.server(threads)
+            server = grpc.server(threads, options=SERVER_KEEPALIVE)
             server.add_registered_method_handlers("swarm.api.v1.Control", streams)
             server.add_registered_method_handlers("swarm.api.v1.Daemon", {"Info": empty_answer})
             server.add_insecure_port(f"unix:{socket}")

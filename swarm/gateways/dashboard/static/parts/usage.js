@@ -56,7 +56,7 @@ export function UsageCharts({ node, services = [] }) {
   if (failure?.isRefused || !(node || services.length)) return null;
   const usage = isOutdated ? undefined : usages?.[0];
   const missing = node
-    ? "The node doesn't answer, and it keeps its own history."
+    ? "The history is stored on the node, and the node doesn't answer."
     : "Some nodes didn't report, so their share is missing.";
   const note = failure ? `The usage can't be shown. ${failure.message}` : usage?.isPartial && missing;
   return html`
@@ -190,6 +190,7 @@ function plotOptions(element, onPoint) {
       {},
       {
         width: 1.5,
+        pxAlign: 0,
         stroke: colour("--quiet"),
         fill: colour("--track"),
         points: { show: false, filter: findLonePoints, size: 4, fill: colour("--quiet") },
