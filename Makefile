@@ -50,7 +50,7 @@ ui-vendor: venv  ## copy the dashboard's libraries from their lock file, and for
 
 .PHONY: test-networks
 test-networks:  ## run the network tests at full size, as root (45 minutes): [ARGS="-k churn"]
-	@SWARM_TEST_FULL_SIZE=1 ./tests/run --timeout 1800 tests/e2e/networks tests/extended/networks $(ARGS)
+	@SWARM_TEST_FULL_SIZE=1 ./tests/run --timeout 1800 tests/e2e/networks tests/extended/networks tests/extended/network_setup $(ARGS)
 
 .PHONY: protos-check
 protos-check: venv  ## check that the generated code in swarm/api/v1 matches protos/

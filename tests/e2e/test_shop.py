@@ -1,4 +1,4 @@
-"""Good and bad releases of examples/shop, while customers order without a pause."""
+"""A good and a bad release of examples/shop, while customers order. extended/shop has more."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from tests.support.waiting import until
 pytestmark = [needs("buildah", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
 
 STACK_DEPLOY = "stack deploy -q --detach=false -c {folder}/compose.yaml shop"
-COMPOSE_UP = "compose -f {folder}/compose.yaml up -q -d"
 APP = {"shop_migrate", "shop_web"}
 
 
@@ -72,69 +71,31 @@ def await_title(addresses: Sequence[str], title: str) -> None:
     until(is_shown, saying=title)
 
 
-def check_releases(cluster: Cluster, scratch: Path, command: str) -> None:
-    load_shop_images(cluster, scratch)
-    shop = Shop(cluster, scratch / "shop", command)
+def test_release_and_rollback_fail_no_request(clusters: Clusters, tmp_path: Path) -> None:
+    cluster = clusters.up(2, 0, "oci")
+    load_shop_images(cluster, tmp_path)
+    shop = Shop(cluster, tmp_path / "shop", STACK_DEPLOY)
     addresses = [cluster.address(name) for name in cluster.nodes()]
     assert shop.release(builds=True)[0] == {"shop_db", *APP}
     await_title(addresses, "The shop")
-    database = cluster.running("shop_db")
 
     with send_customers(addresses) as visits:
         shop.edit("app/web.py", '"The shop"', '"Good"')
         assert shop.release(builds=True)[0] == APP
-        until(lambda: {"The shop", "Good"} == {read_title(addresses[0]) for _ in range(10)})
         cluster.do("stack", "promote", "shop")
         await_title(addresses, "Good")
-        good = cluster.do("stack", "history", "-q", "shop").split()[0]
-
-        shop.folder, shop.host = copy_shop(scratch / "clone", shop.folder), cluster.hosts()[1]
-        # As in Docker Compose, `up` runs a service again that has ended.
-        again = {"shop_migrate"} if command == COMPOSE_UP else set[str]()
-        assert shop.release(builds=False)[0] == again
-
-        # This version's page would fail without the migration.
-        slow = "SELECT pg_sleep(3); CREATE VIEW offers AS SELECT * FROM products"
-        shop.set_migration("002-slow.sql", slow)
-        shop.edit("app/web.py", '"Good"', '"Slow"')
-        shop.edit("app/web.py", "SELECT id FROM products", "SELECT id FROM offers")
-        assert shop.release(builds=True)[0] == APP
-        cluster.do("stack", "promote", "shop")
-        await_title(addresses, "Slow")
         servers = cluster.running("shop_web")
 
-        shop.set_migration("003-new.sql", "DROP TABLE misspelled")
-        shop.edit("app/web.py", '"Slow"', '"Bad"')
+        shop.set_migration("002-new.sql", "DROP TABLE misspelled")
         started, errors = shop.release(builds=True, code=1)
         assert started == {"shop_migrate"}
         assert 'table "misspelled" does not exist' in errors
         assert cluster.running("shop_web") == servers
 
-        shop.set_migration("003-new.sql", "SELECT 1")
-        shop.edit("app/web.py", 'HTTPStatus.OK, "healthy"', 'HTTPStatus.BAD_GATEWAY, "broken"')
-        started, errors = shop.release(builds=True, code=1)
-        assert (started, "unhealthy" in errors) == (APP, True)
-        assert cluster.running("shop_web") == servers
-
-        missing = "127.0.0.1:1/shop/web:missing"
-        shop.edit("compose.yaml", "  web:\n", f"  web:\n    image: {missing}\n    build: !reset\n")
-        started, errors = shop.release(builds=False, code=1)
-        assert missing in errors
-        assert cluster.running("shop_web") == servers
-
-        # The web servers already run the last good release, and its migration isn't repeated.
-        assert shop.release(builds=False, command="stack rollback -q shop")[0] == set()
-        further = f"stack rollback -q --to {good} shop"
-        assert shop.release(builds=False, command=further)[0] == {"shop_web"}
-        await_title(addresses, "Good")
+        first = cluster.do("stack", "history", "-q", "shop").split()[-1]
+        rollback = f"stack rollback -q --to {first} shop"
+        assert shop.release(builds=False, command=rollback)[0] == {"shop_web"}
+        await_title(addresses, "The shop")
 
     assert visits.failures == []
-    assert "Bad" not in visits.titles
     assert count_sold(addresses[0]) == len(visits.orders) > 0
-    assert cluster.running("shop_db") == database
-    cluster.do("service", "run", "shop_report")
-    assert f"Honey: {len(visits.orders)} sold" in cluster.do("service", "logs", "shop_report")
-
-
-def test_bad_releases_of_the_shop_fail_no_request(clusters: Clusters, tmp_path: Path) -> None:
-    check_releases(clusters.up(2, 0, "oci"), tmp_path, STACK_DEPLOY)

@@ -5,15 +5,15 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from tests.support.cluster import Clusters
+from tests.support.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 ADD_ROW = "echo row >> /data/rows; trap exit TERM; sleep 1000 & wait"
 QUICK = ("--restart-delay", "0s", "--update-monitor", "1ms", "--entrypoint", "sh")
 
 
-def test_folder_ties_a_task_and_missing_volume_stops_it(clusters: Clusters, tmp_path: Path) -> None:
-    cluster = clusters.up(1, 1, "oci")
+@on_oci
+def test_folder_ties_a_task_and_missing_volume_stops_it(cluster: Cluster, tmp_path: Path) -> None:
     mounts = {"files": f"type=bind,src={tmp_path},dst=/data", "db": "src=rows,dst=/data"}
     for name, mount in mounts.items():
         cluster.do(

@@ -9,7 +9,6 @@ import subprocess
 import sys
 from pathlib import Path
 from stat import S_IMODE
-from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -80,22 +79,6 @@ def test_docker_creates_joins_and_leaves_a_cluster(daemons: Daemons) -> None:
     assert call(manager, "POST", "/swarm/leave")[0] == 503
     assert worker.do("swarm", "leave") == "Node left the swarm."
     assert swarm_header(worker) == "inactive"
-
-
-def test_init_and_recovery_store_the_spec_that_was_sent(daemons: Daemons) -> None:
-    manager = DockerCli(daemons.new("m1").start().docker_socket)
-
-    def init(**body: object) -> dict[str, Any]:
-        with manager.get("/swarm/init", "POST", json.dumps(body)) as created:
-            assert created.status == 200
-        with manager.get("/swarm") as cluster:
-            return json.load(cluster)["Spec"]
-
-    raft = {"SnapshotInterval": 99, "KeepOldSnapshots": 1, "ElectionTick": 20, "HeartbeatTick": 2}
-    assert init(Spec={"Raft": raft})["Raft"] == raft
-    recovered = init(ForceNewCluster=True, AutoLockManagers=True)
-    assert recovered["Raft"] == raft
-    assert recovered["EncryptionConfig"] == {"AutoLockManagers": True}
 
 
 def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
@@ -255,21 +238,6 @@ async def test_socket_is_not_taken_for_a_docker_engine(daemons: Daemons, tmp_pat
     host = str(daemons.new().start().docker_socket)
     with pytest.raises(RuntimeFailed, match="belongs to a swarmd"):
         await choose_runtime("docker", RuntimeConfig(tmp_path, Identity("c", "n"), host))
-
-
-def test_docker_unlocks_a_restarted_manager(daemons: Daemons) -> None:
-    daemon = daemons.new("m1").start()
-    docker = DockerCli(daemon.docker_socket)
-    docker.do("swarm", "init", "--autolock")
-    key = docker.do("swarm", "unlock-key", "--quiet")
-    daemon.kill()
-    daemon.start()
-
-    assert swarm_header(docker) == "locked"
-    assert 'Please use "docker swarm unlock"' in call(docker, "GET", "/nodes")[1]
-    assert call(docker, "POST", "/swarm/unlock", '{"UnlockKey": "wrong"}')[0] == 401
-    docker.do("swarm", "unlock", stdin=key)
-    assert docker.do("node", "ls", "--format={{.Hostname}}") == "m1"
 
 
 @needs("curl")

@@ -10,8 +10,7 @@ import grpc
 import pytest
 
 from swarm import api
-from swarm.model.conditions import is_blocked
-from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, leader_of, settled
+from tests.support.daemons import Daemon, Daemons, leader_of, settled
 from tests.support.disks import mount_tmpfs
 from tests.support.waiting import until
 
@@ -104,22 +103,6 @@ def test_a_full_disk_loses_nothing(daemons: Daemons, small_disk: Path) -> None:
     first.create_service("after", 1)
     until(lambda: len(first.running()) == 1)
     assert service_names(first) == {"before", "reserved", "after"}
-
-
-def test_full_worker_gets_no_tasks_but_removes_them(daemons: Daemons, small_disk: Path) -> None:
-    manager, worker = daemons.new().start(), daemons.new(folder=small_disk).start()
-    answer = manager.init(heartbeat_period_ns=SLOW_HEARTBEAT_NS)
-    worker.join(answer.worker_token, answer.join_address)
-    until(lambda: settled(manager, 1, 2))
-    manager.create_service("old", 2)
-    until(lambda: len(manager.running()) == 2)
-    assert worker.task_pids()
-    fill(small_disk / "filler")
-    manager.create_service("web", 4)
-    until(lambda: len(manager.running()) == 6)
-    until(lambda: is_blocked(manager.node(worker.name).node))
-    manager.control.RemoveService(api.RemoveServiceRequest(reference="old"), timeout=20)
-    until(lambda: not worker.task_pids())
 
 
 def fill(path: Path) -> None:

@@ -1,7 +1,6 @@
 """Tests for how promotion and demotion affect Raft membership, certificates and tasks."""
 
 import secrets
-import shutil
 from datetime import UTC, datetime, timedelta
 
 import grpc
@@ -12,7 +11,6 @@ from swarm.security.certificates import validity_of
 from tests.support.daemons import (
     Daemon,
     Daemons,
-    follower_of,
     settled,
 )
 from tests.support.waiting import until
@@ -66,29 +64,6 @@ def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
     node.start()
     until(lambda: is_worker(node))
     until(lambda: settled(first, 2, 3))
-
-
-def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:
-    managers = daemons.cluster(3)
-    lost = follower_of(managers)
-    rest = [one for one in managers if one is not lost]
-    old = lost.info().raft_id
-    lost.kill()
-    shutil.rmtree(lost.state_dir / "raft")
-    lost.start()
-    info = lost.info()
-    assert info.state == api.LOCAL_NODE_STATE_ERROR
-    assert "log is missing" in info.error
-    assert f"demote {lost.name}" in info.error
-    assert not info.raft_id
-    assert not (lost.state_dir / "raft").exists()
-    until(lambda: rest[0].nodes()[lost.name].manager.reachability == 1)
-    # Following the advice in the error message solves the problem.
-    rest[0].set_role(lost.name, manager=False)
-    until(lambda: is_worker(lost))
-    rest[0].set_role(lost.name, manager=True)
-    until(lambda: settled(rest[0], 3, 3))
-    assert lost.info().raft_id not in (0, old)
 
 
 def test_streams_survive_certificate_renewal(

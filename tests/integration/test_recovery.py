@@ -15,6 +15,7 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
+from tests.support.cluster import Cluster
 from tests.support.daemons import Daemon, Daemons, follower_of, leader_of
 from tests.support.waiting import WAIT_S, until
 
@@ -43,8 +44,8 @@ def swarmctl(node: Daemon, *words: str, fails: bool = False) -> str:
     return done.stdout
 
 
-def passphrase_file(daemons: Daemons, text: str = PASSPHRASE) -> str:
-    path = daemons.folder / f"passphrase-{secrets.token_hex(4)}"
+def passphrase_file(folder: Path, text: str = PASSPHRASE) -> str:
+    path = folder / f"passphrase-{secrets.token_hex(4)}"
     path.write_text(text + "\n")
     return str(path)
 
@@ -143,7 +144,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     swarmctl(manager, "user", "create", "anna", "--role", "admin")
     swarmctl(manager, "swarm", "ca", "--rotate")
     tokens = manager.tokens()
-    secret = passphrase_file(daemons)
+    secret = passphrase_file(daemons.folder)
     backup = daemons.folder / "swarm.backup"
     by = follower_of([manager, follower])
     said = swarmctl(by, "cluster", "backup", "--passphrase-file", secret, str(backup))
@@ -154,7 +155,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     assert b"SWMTKN" not in content
     assert not list(daemons.folder.glob(".*.tmp"))
     assert "Use at least 12" in swarmctl(
-        by, "cluster", "backup", "--passphrase-file", passphrase_file(daemons, "short"),
+        by, "cluster", "backup", "--passphrase-file", passphrase_file(daemons.folder, "short"),
         str(backup), fails=True,
     )  # fmt: skip
     assert backup.read_bytes() == content
@@ -170,7 +171,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     restored = Daemon(daemons.folder, manager.address, "restored")
     daemons.all.append(restored)
     restored.start()
-    wrong = passphrase_file(daemons, PASSPHRASE + "!")
+    wrong = passphrase_file(daemons.folder, PASSPHRASE + "!")
     assert "passphrase is wrong" in swarmctl(
         restored, "cluster", "restore", "--passphrase-file", wrong, str(backup), fails=True
     )
@@ -223,32 +224,41 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     until(lambda: states(restored)["fresh"] == api.NODE_STATE_READY)
 
 
-def test_backup_goes_to_stdout_and_is_only_for_users(daemons: Daemons) -> None:
-    (manager,) = daemons.cluster(1)
-    secret = passphrase_file(daemons)
-    command = [sys.executable, "-m", "swarm.cli", "-H", f"unix://{manager.socket}"]
+@pytest.fixture
+def backup_words(tmp_path: Path) -> list[str]:
+    """Return the words of swarmctl that back up a cluster, without the target."""
+    return ["cluster", "backup", "--passphrase-file", passphrase_file(tmp_path)]
+
+
+def test_backup_goes_to_stdout_or_says_why_it_fails(
+    cluster: Cluster, backup_words: list[str], tmp_path: Path
+) -> None:
     done = subprocess.run(
-        [*command, "cluster", "backup", "--passphrase-file", secret, "-"],
-        stdin=subprocess.DEVNULL, capture_output=True, timeout=60, check=True,
+        [sys.executable, "-m", "swarm.cli", *backup_words, "-"],
+        env=cluster.environment(), stdin=subprocess.DEVNULL, capture_output=True, timeout=60,
+        check=True,
     )  # fmt: skip
     assert done.stdout.startswith(b"SWARMBAK\x01")
     assert not done.stderr
-    folder = Path(daemons.folder) / "nowhere" / "b"
-    assert "cannot write" in swarmctl(
-        manager, "cluster", "backup", "--passphrase-file", secret, str(folder), fails=True
-    )
-    assert "can't be typed here" in swarmctl(manager, "cluster", "backup", str(folder), fails=True)
+    target = str(tmp_path / "nowhere" / "b")
+    for words, reason in (
+        (backup_words, "cannot write"),
+        (["cluster", "backup"], "can't be typed here"),
+    ):
+        failed = cluster.run(*words, target)
+        assert failed.returncode != 0
+        (line,) = failed.stderr.splitlines()
+        assert reason in line
 
 
-def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> None:
+def test_the_backup_method_is_for_users_and_not_for_nodes(cluster: Cluster) -> None:
     """The backup RPC rejects both worker and manager certificates."""
-    manager, worker = daemons.cluster(1, 1)
-    for node in (manager, worker):
+    for node in cluster.read_record().nodes:
         folder = node.state_dir / "certificates"
         bundle = NodeBundle(*((folder / name).read_bytes() for name in _CERTIFICATE_FILES))
 
         async def backup(bundle: NodeBundle = bundle) -> None:
-            async with manager_channel(f"{manager.address}:2378", bundle) as channel:
+            async with manager_channel(f"{cluster.address('manager-1')}:2378", bundle) as channel:
                 async for _ in ControlStub(channel).Backup(
                     api.BackupRequest(passphrase=PASSPHRASE), timeout=WAIT_S
                 ):
@@ -259,16 +269,15 @@ def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> N
         assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
 
 
-def test_backup_on_full_disk_keeps_the_older_backup(daemons: Daemons) -> None:
+def test_backup_on_full_disk_keeps_the_older_backup(
+    cluster: Cluster, backup_words: list[str], tmp_path: Path
+) -> None:
     """A file size limit simulates a full disk."""
-    (manager,) = daemons.cluster(1)
-    secret = passphrase_file(daemons)
-    target = daemons.folder / "swarm.backup"
+    target = tmp_path / "swarm.backup"
     target.write_bytes(b"the older one")
-    command = [sys.executable, "-m", "swarm.cli", "-H", f"unix://{manager.socket}", "cluster"]
-    command += ["backup", "--passphrase-file", secret, str(target)]
     done = subprocess.run(
-        ["prlimit", "--fsize=1000", *command],
+        ["prlimit", "--fsize=1000", sys.executable, "-m", "swarm.cli", *backup_words, str(target)],
+        env=cluster.environment(),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -279,4 +288,4 @@ def test_backup_on_full_disk_keeps_the_older_backup(daemons: Daemons) -> None:
     assert "The old file is unchanged" in done.stderr
     assert done.stderr.count("\n") == 1
     assert target.read_bytes() == b"the older one"
-    assert not list(daemons.folder.glob(".*.tmp"))
+    assert not list(tmp_path.glob(".*.tmp"))

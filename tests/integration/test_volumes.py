@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
-from tests.support.cluster import Cluster, Clusters, on_oci
-from tests.support.database_image import DATABASE, write_database_image
+from tests.support.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 
@@ -88,51 +86,3 @@ def test_compose_down_removes_volumes_on_request(cluster: Cluster, tmp_path: Pat
         said = cluster.do("compose", "-f", str(file), "down", *flags).splitlines()
         assert ("Removing volume shop_rows" in said) == (rows not in left)
         assert volumes(cluster) == left
-
-
-def keeps_its_rows(cluster: Cluster, tmp_path: Path) -> None:
-    """Check that a database with only an image VOLUME keeps its data when it is replaced."""
-    archive = tmp_path / "database.tar"
-    write_database_image(archive)
-    cluster.do("image", "load", "-i", str(archive))
-    cluster.do(
-        "service", "create", "--name", "db", "--restart-delay=0s", "--update-monitor=1s", DATABASE
-    )
-    (name,) = {name for name, _ in volumes(cluster)}
-    assert cluster.rows_of("db") == 1
-
-    (before,) = cluster.running("db")
-    cluster.do("kill", before)
-    until(lambda: set(cluster.running("db")) - {before}, saying="another task after the crash")
-    assert cluster.rows_of("db") == 2
-
-    cluster.do("service", "update", "--force", "db")
-    assert cluster.rows_of("db") == 3
-    cluster.do("service", "update", "--env-add", "A=1", "db")
-    assert cluster.rows_of("db") == 4
-
-    cluster.do("service", "scale", "db=0")
-    until(lambda: not cluster.running("db"))
-    assert cluster.do("volume", "prune", "-af") == "Total reclaimed space: 0B\n"
-    assert "is in use" in cluster.run("volume", "rm", name).stderr
-    cluster.do("service", "scale", "db=1")
-    assert cluster.rows_of("db") == 5
-
-    labels = json.loads(cluster.do("volume", "inspect", name))[0]["Labels"]
-    assert labels["com.docker.volume.anonymous"] == ""
-
-
-def loses_its_volume_when_it_is_removed(cluster: Cluster) -> None:
-    cluster.do("service", "rm", "db")
-    until(lambda: volumes(cluster) == set(), saying="the volume is gone with its service")
-
-
-def test_a_database_without_a_volume_option_keeps_its_rows(
-    clusters: Clusters, tmp_path: Path
-) -> None:
-    cluster = clusters.up(1, 0, "oci")
-    keeps_its_rows(cluster, tmp_path)
-    cluster.do("local", "kill", "--all")  # Simulate a power failure.
-    cluster.do("local", "start", "--all")
-    until(lambda: cluster.rows_of("db") == 6, saying="another task after the power cut")
-    loses_its_volume_when_it_is_removed(cluster)

@@ -21,11 +21,12 @@ from swarm.simulation.loop import spawn
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.new_cluster import force_new_cluster
 from swarm.simulation.patching import patched
-from swarm.simulation.scenario import Scenario
+from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
-from tests.support.planted_bugs import BUGS, CONVERGES, MOVED, OVERLAP, PAUSED
+from tests.support.pins import read_pins
+from tests.support.planted_bugs import BUGS, CONVERGES, LARGE, MOVED, OVERLAP, PAUSED
 
 SECOND_NS = 1_000_000_000
 
@@ -182,6 +183,7 @@ def run_script(script: Script) -> None:
 
 def test_every_planted_bug_has_a_seed_or_a_script() -> None:
     assert sorted([*BUGS, *SCRIPTS]) == sorted(MUTANTS)
+    assert read_pins().keys() == BUGS.keys(), "Run `make sim-pin`."
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -191,3 +193,7 @@ def test_script_fails_only_with_its_planted_bug(name: str) -> None:
     with patched(MUTANTS[name]), pytest.raises(Violation) as raised:
         run_script(script)
     assert raised.value.invariant == invariant
+
+
+def test_bugs_need_only_known_faults_and_workloads() -> None:
+    assert {name for bug in BUGS.values() for name in bug.needs} <= {*FAULTS, *WORKLOADS, LARGE}

@@ -1,4 +1,4 @@
-"""A sample of the simulator's seeds and planted bugs. tests/simulation has the rest."""
+"""A sample of the simulator's seeds and planted bugs. The other tiers have the rest."""
 
 import pytest
 

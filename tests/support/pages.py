@@ -26,8 +26,6 @@ DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
 # This page needs a certificate authority, so e2e/test_https.py runs it.
 HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
-# The gate runs this page, and the extended tests run all others.
-FIRST_PAGE = DOCS / "start" / "three-machines.md"
 # This limit only catches hangs. A block with several rolling updates is slow on a busy machine.
 BLOCK_TIMEOUT_S = 240.0
 _FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -20,7 +20,7 @@ _HEADER = (
 )
 # A bug that needs more seeds is found by luck, and the next search would take too long.
 _SEEDS_MAX = 200
-# The gate runs every pinned seed. One with more events would take it over ten seconds.
+# The tests run every pinned seed. One with more events would take over ten seconds.
 _EVENTS_MAX = 30_000
 
 

@@ -10,9 +10,11 @@ from swarm.simulation.runner import Setup
 from tests.support.pins import read_pins
 from tests.support.planted_bugs import BUGS
 
+# Each block of ten seeds switches on every fault and workload.
 SMOKE_SEEDS = range(10)
-GATE_SEEDS = range(10, 40)
-# These bugs come from different parts of the code. The gate looks for all the others.
+GATE_SEEDS = range(10, 20)
+EXTENDED_SEEDS = range(20, 40)
+# These bugs come from different parts of the code. tests/extended/mutants has all the others.
 SMOKE_BUGS = (
     "ack-before-fsync",
     "stale-reads",

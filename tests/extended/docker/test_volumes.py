@@ -5,17 +5,12 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-import pytest
-
-from tests.e2e.test_shop_data import check_orders_survive
-from tests.integration.test_volumes import (
-    create,
+from tests.extended.nodes.test_image_volume import (
     keeps_its_rows,
     loses_its_volume_when_it_is_removed,
-    volumes,
 )
+from tests.integration.test_volumes import create, volumes
 from tests.support.cluster import Clusters
-from tests.support.networks.lab import start_lab
 from tests.support.waiting import until
 
 
@@ -46,9 +41,3 @@ def test_a_database_keeps_its_rows_on_an_engine(clusters: Clusters, tmp_path: Pa
     cluster.do("local", "start", "--all")
     assert cluster.rows_of("db") == 5
     loses_its_volume_when_it_is_removed(cluster)
-
-
-@pytest.mark.timeout(600)
-def test_shop_loses_no_order_on_separate_engines() -> None:
-    with start_lab("docker", managers=1, workers=2) as lab:
-        check_orders_survive(lab)

@@ -8,7 +8,6 @@ from tests.e2e.networks.test_isolation import (
     test_only_tasks_that_share_a_network_reach_each_other,
 )
 from tests.e2e.networks.test_names import (
-    test_etcd_members_meet_and_keep_data_through_an_update,
     test_own_name_servers_are_asked_from_the_task,
     test_stack_gets_its_own_service_on_a_shared_network,
 )
@@ -20,7 +19,6 @@ from tests.support.networks.lab import Lab
 from tests.support.networks.settings import runs_on
 
 __all__ = [
-    "test_etcd_members_meet_and_keep_data_through_an_update",
     "test_own_name_servers_are_asked_from_the_task",
     "test_stack_gets_its_own_service_on_a_shared_network",
     "test_all_names_answer_by_tcp_udp_and_ping",

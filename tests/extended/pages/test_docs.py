@@ -4,12 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.pages import FIRST_PAGE, HTTPS_PAGE, PAGES, blocks_of, run_page
+from tests.support.pages import HTTPS_PAGE, PAGES, blocks_of, run_page
 
 OTHER_PAGES = [
-    page
-    for page in PAGES
-    if page not in (HTTPS_PAGE, FIRST_PAGE) and any(block.is_run for block in blocks_of(page))
+    page for page in PAGES if page != HTTPS_PAGE and any(block.is_run for block in blocks_of(page))
 ]
 
 

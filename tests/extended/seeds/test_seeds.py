@@ -1,12 +1,17 @@
-"""Runs the seeds that once failed."""
+"""Runs more fixed seeds than the gate, and the seeds that once failed."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.support.simulator import check_seed_passes
+from tests.support.simulator import EXTENDED_SEEDS, check_seed_passes
 
 LINES = Path(__file__).with_name("regressions.txt").read_text().splitlines()
+
+
+@pytest.mark.parametrize("seed", EXTENDED_SEEDS)
+def test_seed_passes(seed: int) -> None:
+    check_seed_passes(seed)
 
 
 @pytest.mark.parametrize("seed", [int(line.split()[0]) for line in LINES if line[0] != "#"])

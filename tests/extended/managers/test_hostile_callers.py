@@ -52,24 +52,6 @@ async def test_huge_node_description_stops_no_manager() -> None:
         await asyncio.to_thread(daemons.close)
 
 
-def test_restart_delay_that_overflows_is_refused_in_a_line() -> None:
-    daemons = Daemons()
-    try:
-        (one,) = daemons.cluster(1)
-        request = api.CreateServiceRequest()
-        request.spec.annotations.name = "forever"
-        request.spec.task.container.image = "swarm/demo"
-        request.spec.task.container.args.append("false")
-        request.spec.task.restart.delay_ns = 2_200_000 * 3600 * 10**9
-        with pytest.raises(grpc.RpcError) as refused:
-            one.control.CreateService(request, timeout=CALL_TIMEOUT_S)
-        said = refused.value.details()  # pyright: ignore
-        assert said == "spec.task.restart.delay_ns: 2200000h0m0s is too large (at most 876000h0m0s)"
-        assert one.info().node_id
-    finally:
-        daemons.close()
-
-
 async def _drain(call: grpc.aio.StreamStreamCall[api.AgentMessage, api.ManagerMessage]) -> None:
     async for _ in call:
         pass

@@ -7,19 +7,15 @@ import json
 import pytest
 
 from swarm.simulation.runner import Setup
-from swarm.simulation.scenario import FAULTS, WORKLOADS, draw_scenario
+from swarm.simulation.scenario import draw_scenario
 from tests.support.pins import find_seed, read_pins
-from tests.support.planted_bugs import BUGS, LARGE
+from tests.support.planted_bugs import BUGS
 from tests.support.simulator import SMOKE_BUGS, check_bug_is_found, run_simulator
 
 
 @pytest.mark.parametrize("name", [name for name in BUGS if name not in SMOKE_BUGS])
 def test_pinned_seed_finds_planted_bug(name: str) -> None:
     check_bug_is_found(name)
-
-
-def test_bugs_need_only_known_faults_and_workloads() -> None:
-    assert {name for bug in BUGS.values() for name in bug.needs} <= {*FAULTS, *WORKLOADS, LARGE}
 
 
 def test_planted_bug_is_gone_after_its_run() -> None:

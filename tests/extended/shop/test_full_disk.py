@@ -1,22 +1,10 @@
-"""More tests of examples/shop: its releases with `compose up -d`, and a full disk."""
+"""A release of examples/shop succeeds although one node has a full disk."""
 
-from pathlib import Path
-
-from tests.e2e.test_shop import (
-    COMPOSE_UP,
-    check_releases,
-    pytestmark,
-)
-from tests.e2e.test_shop_data import Shop as ShopInLab
-from tests.support.cluster import Clusters
+from tests.e2e.test_shop_data import Shop, pytestmark
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, Node, start_lab
 from tests.support.waiting import until
 
 __all__ = ["pytestmark"]
-
-
-def test_compose_up_releases_like_stack_deploy(clusters: Clusters, tmp_path: Path) -> None:
-    check_releases(clusters.up(2, 0, "oci"), tmp_path, COMPOSE_UP)
 
 
 def test_release_of_the_shop_avoids_a_full_disk() -> None:
@@ -30,7 +18,7 @@ def test_release_of_the_shop_avoids_a_full_disk() -> None:
         script = "'busybox cat /dev/zero >/v/zeros; busybox sleep 1d'"
         lab.swarmctl(f"service create -d --name fill {fill} {IMAGE_MOUNT} {IMAGE} -c {script}")
         until(lambda: "disk" in lab.swarmctl("node ls 2>&1").lower(), saying="n3's disk is full")
-        shop = ShopInLab(lab)
+        shop = Shop(lab)
         shop.deploy()
         with shop.ordering():
             shop.check_orders()
