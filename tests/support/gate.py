@@ -85,7 +85,7 @@ def pytest_sessionfinish(session: pytest.Session) -> Generator[None]:
         return
     terminal = config.pluginmanager.get_plugin("terminalreporter")
     reports = [*terminal.getreports("failed"), *terminal.getreports("error")]
-    failed = sorted({_remove_group(report.nodeid) for report in reports})
+    failed = sorted({report.nodeid for report in reports})
     if (
         session.exitstatus == pytest.ExitCode.TESTS_FAILED
         and 0 < len(failed) <= RETRIED_MAX
@@ -101,11 +101,6 @@ def pytest_sessionfinish(session: pytest.Session) -> Generator[None]:
 def _passes_alone(config: pytest.Config, name: str) -> bool:
     print(f"Second try: {name}", flush=True)
     return subprocess.call([sys.executable, "-m", "pytest", name], cwd=config.rootpath) == 0
-
-
-def _remove_group(name: str) -> str:
-    """Remove the `@group` that pytest-xdist appends to a test's name."""
-    return name.rpartition("@")[0] if name.rfind("@") > name.rfind("]") else name
 
 
 def _skip_reason(report: pytest.TestReport) -> str:

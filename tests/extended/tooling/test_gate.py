@@ -1,4 +1,4 @@
-"""The gate's second try forgives only a few tests with real processes, and says so."""
+"""The gate keeps a group of tests in one process, and its second try forgives only a few tests."""
 
 import os
 import subprocess
@@ -12,7 +12,6 @@ from tests.support.paths import ROOT
 FAILS_ONCE = """
 import pathlib, pytest
 
-@pytest.mark.xdist_group("group")
 @pytest.mark.parametrize("name", "{names}")
 def test_once(name):
     existed = pathlib.Path(name).exists()
@@ -33,6 +32,17 @@ def leftovers():
 def test_guilty(leftovers): leftovers.append("process")
 def test_innocent(leftovers): pass
 """
+SHARES_A_FIXTURE = """
+import pathlib, pytest
+
+pytestmark = pytest.mark.xdist_group("group")
+
+@pytest.fixture(scope="session")
+def cluster(): pathlib.Path("cluster").mkdir()
+
+@pytest.mark.parametrize("number", range(8))
+def test_shared(cluster, number): pass
+"""
 IS_SKIPPED = "import pytest\ndef test_skipped(): pytest.skip()"
 
 
@@ -41,9 +51,14 @@ def run_gate(folder: Path, tier: str, source: str) -> subprocess.CompletedProces
     (folder / "tests" / tier).mkdir(parents=True)
     (folder / "tests" / tier / "test_it.py").write_text(source)
     (folder / "conftest.py").write_text("pytest_plugins = ['tests.support.gate']")
-    command = [sys.executable, "-m", "pytest", "--second-try", "-n1", "--dist=loadgroup"]
+    command = [sys.executable, "-m", "pytest", "--second-try", "-n2", "--dist=loadgroup"]
     environment = {**os.environ, "CI": "true", "PYTHONPATH": str(ROOT)}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
+
+
+def test_group_of_tests_starts_its_fixture_once(tmp_path: Path) -> None:
+    done = run_gate(tmp_path, "unit", SHARES_A_FIXTURE)
+    assert done.returncode == 0, done.stdout
 
 
 def test_second_try_passes_and_names_the_flaky_test(tmp_path: Path) -> None:
