@@ -15,10 +15,12 @@ __all__ = ["pytestmark"]
 
 def create_stray_volume(lab: Lab, node: Node) -> None:
     """Give the node an empty volume with the database's name, and wait until it reports that."""
-    folder = f"{STATE}/node/worker/runtime/oci/volumes/shop_data"
-    node.shell(
-        "docker volume create shop_data" if lab.runtime == "docker" else f"mkdir -p {folder}"
-    )
+    if lab.runtime == "docker":
+        # After a move, Docker can still know the volume, and `create` doesn't renew its folder.
+        node.shell("docker volume create shop_data")
+        node.shell(f"mkdir -p {STATE}/docker/volumes/shop_data/_data")
+    else:
+        node.shell(f"mkdir -p {STATE}/node/worker/runtime/oci/volumes/shop_data")
     until(lambda: lab.client.nodes.get(node.name).node.description.volumes)
 
 
