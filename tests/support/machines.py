@@ -66,6 +66,8 @@ class Machine:
     def __init__(self, folder: Path, name: str, address: str) -> None:
         self.name, self.address = name, address
         self._folder = folder / name
+        # This folder is the machine's /var/lib/swarm. It stays when the power is cut.
+        self.state = self._folder / "state"
         for part in ("upper", "root", "state"):
             (self._folder / part).mkdir(parents=True)
         script = _INIT.format(
@@ -122,8 +124,7 @@ class Machine:
 
     def _remove_cgroups(self) -> None:
         """Remove the cgroups of this host's containers, which belong to the real machine."""
-        state = self._folder / "state"
-        for identity in filter(None, map(identity_of, [state, *state.glob("*")])):
+        for identity in filter(None, map(identity_of, [self.state, *self.state.glob("*")])):
             count_daemons()
             pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"
             for path in [*cgroup.CGROUPS.glob(pattern), *cgroup.CGROUPS.glob(f"pids/{pattern}")]:
