@@ -1,12 +1,14 @@
-"""Record the dashboard during a failover as an animated GIF. This needs Chromium.
+"""Record the dashboard during a failover, and take a picture of the shop's page.
 
-`make pictures` calls it. To record only the dashboard, run `python -m deploy.pictures.dashboard`.
+This needs root, Chromium and what the shop's tests need. `make pictures` calls it. To record only
+the dashboard, run `python -m deploy.pictures.dashboard`.
 """
 
 from __future__ import annotations
 
 import base64
 import io
+import tempfile
 from contextlib import ExitStack, closing
 from itertools import pairwise
 from pathlib import Path
@@ -19,10 +21,11 @@ from tests.support.browser import open_page, run_chromium
 from tests.support.cluster import Cluster, Clusters
 from tests.support.dashboards import run_dashboard
 from tests.support.paths import ROOT
+from tests.support.shop import copy_shop, load_shop_images
 
 OUT = ROOT / "docs" / "pictures"
-WINDOW = {"width": 1240, "height": 560}
-REPLICAS = {"web": 6, "api": 4, "queue": 3, "cache": 2}
+WINDOW = {"width": 1240, "height": 720}
+SERVICES = {"api": ("--replicas=5", "--publish=8080:8000"), "queue": ("--replicas=3",)}
 # Frames that follow each other more closely are dropped, to keep the file small.
 FRAME_S = 0.06
 # The recording rests this long before and after the failover, so that viewers can read the page.
@@ -31,19 +34,49 @@ REST_MS = 2500
 
 def main() -> None:
     with closing(Clusters()) as clusters, run_chromium() as browser, ExitStack() as stack:
-        cluster = clusters.up(runtime="auto", detects_failures=True)
-        for name, replicas in REPLICAS.items():
-            wanted = ("--replicas", str(replicas), "--reserve-cpu", "0.3", "--reserve-memory", "1G")
-            cluster.do("service", "create", "--name", name, *wanted, "swarm/demo")
+        cluster = clusters.up(runtime="oci", detects_failures=True)
+        shop = deploy_shop(cluster, Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        for name, flags in SERVICES.items():
+            cluster.do("service", "create", "--name", name, *flags, "swarm/demo")
         page_by_theme: dict[str, Page] = {}
         for theme in ("light", "dark"):
             link = stack.enter_context(run_dashboard(cluster.environment())).link
             opened = open_page(browser, link, viewport=WINDOW, color_scheme=theme)
             page_by_theme[theme] = stack.enter_context(opened)
         frames_by_theme = {theme: start_recording(page) for theme, page in page_by_theme.items()}
-        play_failover(cluster, page_by_theme["light"])
+        leader = play_failover(cluster, page_by_theme["light"])
         for theme, frames in frames_by_theme.items():
             write_gif(frames, OUT / f"dashboard-{theme}.gif")
+        cluster.do("local", "start", leader)
+        start_canary(cluster, shop)
+        for theme, page in page_by_theme.items():
+            page.get_by_role("link", name="shop", exact=True).click()
+            page.get_by_text("to offsite").wait_for()
+            page.get_by_role("figure", name="in volumes").wait_for()
+            page.screenshot(path=OUT / f"stack-{theme}.png", full_page=True)
+
+
+def deploy_shop(cluster: Cluster, scratch: Path) -> Path:
+    """Deploy the shop with its database on a worker, back that up, and return the shop's folder."""
+    load_shop_images(cluster, scratch)
+    shop = copy_shop(scratch / "shop")
+    compose = shop / "compose.yaml"
+    label = "        swarm.backup: offsite\n"
+    rule = "        swarm.drill: accept\n      placement: {constraints: [node.role==worker]}\n"
+    compose.write_text(compose.read_text().replace(label, label + rule))
+    (scratch / "password").write_text("only for these pictures")
+    password = f"--password-file={scratch / 'password'}"
+    cluster.do("backup-target", "add", password, "offsite", "node:manager-3")
+    cluster.do("stack", "deploy", "--detach=false", "-c", str(compose), "shop")
+    cluster.do("volume", "backup", "shop_data")
+    cluster.do("service", "run", "shop_report")
+    return shop
+
+
+def start_canary(cluster: Cluster, shop: Path) -> None:
+    source = shop / "app" / "web.py"
+    source.write_text(source.read_text().replace('"The shop"', '"The new shop"'))
+    cluster.do("stack", "deploy", "--detach=false", "-c", str(shop / "compose.yaml"), "shop")
 
 
 def start_recording(page: Page) -> list[tuple[float, bytes]]:
@@ -57,18 +90,21 @@ def start_recording(page: Page) -> list[tuple[float, bytes]]:
             frames.append((at, base64.b64decode(frame["data"])))
         devtools.send("Page.screencastFrameAck", {"sessionId": frame["sessionId"]})
 
-    page.get_by_text("services are running").wait_for()
+    page.get_by_text("survives the loss of any node").wait_for()
     devtools.on("Page.screencastFrame", add_frame)
     devtools.send("Page.startScreencast", {"format": "png"})
     return frames
 
 
-def play_failover(cluster: Cluster, page: Page) -> None:
+def play_failover(cluster: Cluster, page: Page) -> str:
+    """Kill the leader, wait until its tasks run elsewhere, and return its name."""
     leader = cluster.leader()
     page.wait_for_timeout(REST_MS)
     cluster.do("local", "kill", leader)
     page.locator(".problems", has_text="went down", has_not_text="task ").wait_for()
+    page.locator(".applications .busy").first.wait_for(state="detached")
     page.wait_for_timeout(REST_MS)
+    return leader
 
 
 def write_gif(frames: list[tuple[float, bytes]], path: Path) -> None:

@@ -29,7 +29,7 @@ from swarm.model.placeholders import escape_foreign_templates
 from swarm.model.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
 
 _RETRIES_MAX = 2**31 - 1
-_CONDITIONS: dict[str, api.DependencyCondition.ValueType] = {
+CONDITIONS: dict[str, api.DependencyCondition.ValueType] = {
     "service_started": api.DEPENDENCY_CONDITION_STARTED,
     "service_healthy": api.DEPENDENCY_CONDITION_HEALTHY,
     "service_completed_successfully": api.DEPENDENCY_CONDITION_COMPLETED,
@@ -257,7 +257,7 @@ def _apply_dependencies(
     node = as_mapping(fields.pop_node("depends_on"), fields.path_of("depends_on"))
     for name, how in node.entries.items():
         one = Fields(as_mapping(how, "depends_on"), f"{fields.path_of('depends_on')}.{name}")
-        condition = one.one_of("condition", _CONDITIONS)
+        condition = one.one_of("condition", CONDITIONS)
         one.pop_node("required")  # check_references has already handled optional dependencies.
         if one.boolean("restart"):
             notes.append(one.note("restart", "is ignored: services don't restart together"))

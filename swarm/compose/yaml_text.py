@@ -214,10 +214,15 @@ def _parse_integer(written: str) -> Plain:
 
 def dump(tree: Node) -> str:
     """Serialise the tree as YAML, escaping dollar signs so that it can be loaded again."""
+    return dump_plain(to_plain(tree, "$$"))
+
+
+def dump_plain(value: object) -> str:
+    """Serialise dicts, lists and scalars as YAML, with the keys in their order."""
     out = StringIO()
     writer: Any = YAML(typ="safe", pure=True)
     writer.default_flow_style = False
     writer.width = BYTES_MAX  # A huge width prevents line folding.
     writer.sort_base_mapping_type_on_output = False
-    writer.dump(to_plain(tree, "$$"), out)
+    writer.dump(value, out)
     return out.getvalue()

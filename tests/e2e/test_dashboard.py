@@ -1,58 +1,61 @@
-"""One walk through the dashboard in a real browser."""
+"""One walk through the dashboard's pages in a real browser, with a stack that has data."""
 
 import re
-from pathlib import Path
 
 from playwright.sync_api import expect
 
-from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.browser import create, press, summary_of
+from tests.support.browser import deploy_wiki, edit_definition, press, summary_of
 from tests.support.cluster import on_oci
 
 pytestmark = on_oci
 
-
-def load_failing_image(cluster, folder):
-    """Load the image broken:2, whose command prints a line in red and fails."""
-    script = b"#!/bin/busybox sh\nprintf '\\033[31mno database\\033[0m at <db>\\n'\nexit 3\n"
-    entries = [
-        Entry("bin/busybox", data=Path("/bin/busybox").read_bytes()),
-        Entry("start", data=script),
-    ]
-    write_archive(folder / "broken.tar", "broken:2", entries, {"Cmd": ["/start"]})
-    cluster.do("load", "--input", str(folder / "broken.tar"))
+SIZE = re.compile(r"\d [KMG]iB")
 
 
-def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
-    load_failing_image(cluster, tmp_path)
-    create(cluster, "web")
-    page.goto("/services/web")
-    dialog = page.get_by_role("dialog")
+def test_stack_is_found_edited_promoted_and_rolled_back(page, cluster, tmp_path):
+    def follow(link):
+        page.get_by_role("link", name=link, exact=True).first.click()
 
-    press(page, "Scale")
-    dialog.get_by_label("Replicas").fill("3")
-    expect(dialog).to_contain_text("1 task to start, 0 to stop.")
-    assert len(cluster.running("web")) == 2
+    def row_of(table, name):
+        return page.get_by_role("group", name=table).get_by_role("row", name=name)
+
+    deploy_wiki(cluster, tmp_path)
+    expect(page.locator(".applications")).to_contain_text("wikiUphttps://wiki.example")
+    follow("wiki")
+    expect(row_of("Services", "wiki_web")).to_contain_text(SIZE)
+    expect(row_of("Volumes", "wiki_pages")).to_contain_text(SIZE)
+    press(page, "Run now")
     press(page, "Do it")
-    expect(summary_of(page)).to_have_text("All 3 tasks are running.")
+    expect(row_of("Runs of wiki_report", "succeeded")).to_be_visible()
 
-    press(page, "New image")
-    dialog.get_by_label("Image").fill("broken:2")
-    expect(dialog.locator("ins")).to_contain_text("broken:2")
-    page.screenshot(path=tmp_path / "plan.png")
+    database = cluster.running("wiki_db")
+    press(page, "Edit")
+    edit_definition(page, "hostname: first", "hostname: second")
+    expect(page.get_by_role("group", name="Canaries")).to_contain_text("1 of 2 replicas runs")
+    press(page, "Promote")
     press(page, "Do it")
-    expect(summary_of(page)).to_contain_text(
-        re.compile(r"paused, because web\.\d failed on .*\(3\)")
-    )
-    expect(summary_of(page)).to_contain_text("The last line of its log is no database at <db>")
-    expect(page.locator(".rollout .failed").first).to_be_visible()
-    expect(page.locator(".logs .ansi-1").first).to_have_text("no database")
-    page.screenshot(path=tmp_path / "failing.png", full_page=True)
+    newest = page.get_by_role("list", name="Releases").locator("> li").first
+    expect(newest).to_contain_text("Release 2 succeeded")
+    press(page, "Roll back to this one")
+    expect(page.get_by_role("dialog").locator("ins")).to_have_text("first")
+    press(page, "Do it")
+    expect(newest).to_contain_text("Release 3 succeeded rolled back to release 1")
+    assert cluster.running("wiki_db") == database
 
-    press(page, "Go back")
-    expect(dialog.locator("del")).to_contain_text("broken:2")
-    press(page, "Do it")
-    expect(summary_of(page)).to_contain_text("All 3 tasks are running.")
-    expect(page.locator(".history > li")).to_have_count(4)
-    authors = [row["CreatedBy"] for row in cluster.rows("history", "service", "web")]
-    assert {author.split()[0] for author in authors} == {"root"}
+    for link, name, text in (
+        ("Volumes", "wiki_pages", "wiki_db"),
+        ("Images", "swarm/demo", "wiki_db, wiki_report, wiki_web"),
+        ("Networks", "wiki_default", "wiki_db, wiki_report, wiki_web"),
+        ("Secrets", "wiki_key", "wiki_db"),
+        ("Audit", "stack rollback", "root"),
+        ("Nodes", "worker-1", SIZE),
+    ):
+        follow(link)
+        expect(row_of(link, name).first).to_contain_text(text)
+    follow("worker-1")
+    expect(page.get_by_role("figure", name="Disk")).to_contain_text(re.compile(r" of .*iB"))
+    follow("Overview")
+    follow("Logs of wiki")
+    expect(page.get_by_role("log")).to_contain_text("wiki_report.1 all pages counted")
+    follow("wiki")
+    expect(summary_of(page)).to_have_text("Up. 3 tasks are running.")

@@ -165,6 +165,11 @@ async def test_guest_and_own_token_get_only_their_rights(cluster, tokens, http, 
         "ServiceLogs": {"references": ["shop_web"], "options": {"stdout": True, "tail": 1}},
         "Attach": {"reference": next(iter(cluster.running("shop_web")))},
         "Drill": {"node": "worker-1"},
+        "Releases": {"stack": "shop"},
+        "Definition": {"stack": "shop"},
+        "Users": {},
+        "Volumes": {},
+        "Images": {},
         "Plan": {"kind": "deploy", "name": "shop", "text": "services: {a: {image: swarm/demo}}"},
     }
     with run_dashboard(environment, *(() if who in tokens else ("--read-only",))) as dashboard:
@@ -176,7 +181,7 @@ async def test_guest_and_own_token_get_only_their_rights(cluster, tokens, http, 
             replies = {method: await call(socket, method, calls[method]) for method in calls}
             assert "no such method" in (await call(socket, "GetService", {}))["error"]
     assert PASSWORD not in f"{seen} {replies}"
-    for method in ("ServiceLogs", "Attach", "Drill", "Plan"):
+    for method in ("ServiceLogs", "Attach", "Drill", "Plan", "Releases", "Definition", "Users"):
         assert replies[method]["isRefused"], replies[method]
         assert who in replies[method]["error"]
 
@@ -191,7 +196,7 @@ async def test_proxys_names_get_the_rights_of_their_users(cluster, tokens, http)
             plan = (await call(socket, "Plan", SCALE))["item"]
             assert "expired" in (await call(socket, "Apply", {"plan": "another"}))["error"]
             assert "item" in await call(socket, "Apply", {"plan": plan["ID"]})
-            await socket.send_json({"id": 0, "call": "Audit", "request": {"sinceNs": "1"}})
+            await socket.send_json({"id": 0, "call": "Audit", "request": {"user": "", "stack": ""}})
             record = (await socket.receive_json())["item"]["records"][-1]
             assert (record["User"], record["From"]) == ("anna", "203.0.113.7")
 

@@ -11,6 +11,37 @@ WINDOW = {"width": 1280, "height": 800}
 # This limit only catches hangs. A rolling update is slow on a busy machine.
 TIMEOUT_MS = 90_000
 QUICK = ("--update-monitor", "2s", "--restart-delay", "1s")
+# A stack with one of everything that the pages show.
+WIKI = """
+services:
+  web:
+    image: swarm/demo
+    hostname: first
+    configs: [theme]
+    ports: ["8000"]
+    deploy:
+      replicas: 2
+      update_config: {monitor: 2s, failure_action: rollback}
+      labels:
+        swarm.canary: "1"
+        traefik.enable: "true"
+        traefik.swarm.lbswarm: "true"
+        traefik.http.routers.wiki.rule: Host(`wiki.example`)
+        traefik.http.routers.wiki.tls: "true"
+  db:
+    image: swarm/demo
+    command: [sh, -c, "seq 9999 >/pages/all; exec sleep 1000"]
+    stop_signal: SIGKILL
+    volumes: ["pages:/pages"]
+    secrets: [key]
+  report:
+    image: swarm/demo
+    command: [echo, all pages counted]
+    deploy: {mode: replicated-job, labels: {swarm.schedule: "0 0 29 2 *"}}
+volumes: {pages: }
+secrets: {key: {file: key}}
+configs: {theme: {content: blue}}
+"""
 
 expect.set_options(timeout=TIMEOUT_MS)
 
@@ -45,6 +76,21 @@ def open_page(browser: Browser, link: str, **options: Any) -> Generator[Page]:
 def create(cluster, name, *flags, replicas=2, command=()):
     words = ("--name", name, "--replicas", str(replicas), *QUICK, *flags, "swarm/demo", *command)
     cluster.do("service", "create", *words)
+
+
+def deploy_wiki(cluster, folder, name="wiki"):
+    (folder / "key").write_text("secret")
+    (folder / "wiki.yaml").write_text(WIKI)
+    cluster.do("stack", "deploy", "--detach=false", "-c", str(folder / "wiki.yaml"), name)
+
+
+def edit_definition(page, old, new):
+    """Replace a text in the definition that the page has loaded, and deploy the result."""
+    editor = page.get_by_label("Definition")
+    assert old in editor.input_value()
+    editor.fill(editor.input_value().replace(old, new))
+    press(page, "Show the plan")
+    press(page, "Do it")
 
 
 def press(page, name):

@@ -63,14 +63,14 @@ def _describe_change(change: api.StackChange) -> str:
 
 
 def _describe_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[str]:
-    return [str(found).replace(" ContainerSpec.", " ", 1) for found in find_differences(old, new)]
+    found = map(_shorten_image, find_differences(old, new))
+    return [str(one).replace(" ContainerSpec.", " ", 1) for one in found]
 
 
 def find_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[Difference]:
     """Return the differences between two specs, without the details that swarm has filled in."""
     before, after = (readable_spec_to_json(_as_written(spec)) for spec in (old, new))
-    found = sorted(diff_specs(before, after), key=lambda one: one.path != _IMAGE_PATH)
-    return [_shorten_image(one) if one.path == _IMAGE_PATH else one for one in found]
+    return sorted(diff_specs(before, after), key=lambda one: one.path != _IMAGE_PATH)
 
 
 def _as_written(spec: api.ServiceSpec) -> api.ServiceSpec:
@@ -94,6 +94,8 @@ def _as_written(spec: api.ServiceSpec) -> api.ServiceSpec:
 
 def _shorten_image(difference: Difference) -> Difference:
     """Show the start of the images' digests only if nothing else tells the images apart."""
+    if difference.path != _IMAGE_PATH:
+        return difference
     old, new = difference.old or "", difference.new or ""
     digest = r"@\1" if _DIGEST.sub("", old) == _DIGEST.sub("", new) else ""
     return replace(difference, old=_DIGEST.sub(digest, old), new=_DIGEST.sub(digest, new))

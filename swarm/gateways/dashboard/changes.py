@@ -1,58 +1,52 @@
-"""Turn the page's buttons into requests for the managers, plan them, and apply them."""
+"""Turn the page's buttons into planned changes, which the page shows and then applies."""
 
 from __future__ import annotations
 
-import errno
-from collections.abc import Callable
-from contextlib import nullcontext
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
 
 from swarm import api
-from swarm.client import Client, SwarmError
+from swarm.client import Client
 from swarm.client.operations import services
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
-from swarm.client.operations.stacks import deploy_request, locate_errors, read_stack, resolve_images
-from swarm.compose.dialect import Dialect
-from swarm.compose.errors import ComposeError
-from swarm.compose.loader import Loader
+from swarm.client.operations.stacks import deploy_request, locate_errors, resolve_images
 from swarm.compose.stack import Stack
+from swarm.gateways.dashboard import definitions
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
-
-# A pasted Compose file is in no folder. Its relative paths are resolved against this made-up one.
-_FOLDER = "/pasted"
-_COMPOSE_FILE = f"{_FOLDER}/compose.yaml"
+from swarm.model.transfers import name_volumes
 
 
-@dataclass(slots=True)
-class Change:
-    """A request that a user has asked for, and the warnings to show with its plan."""
+class Change(NamedTuple):
+    """A plan as `--plan --format json` prints it, and the call that carries it out."""
 
-    request: api.PlannedChange
-    warnings: list[str] = field(default_factory=list[str])
-    # The stack's source, so that errors can name a line of the Compose file.
-    stack: Stack | None = None
+    plan: Json
+    # This raises SwarmError if the managers refuse, for example because the plan is out of date.
+    apply: Callable[[Client], None]
 
 
-def prepare_change(client: Client, asked: Json) -> Change:
-    """Build the change that `asked["kind"]` names. Raise SwarmError if that isn't possible."""
-    return _BUILDERS[asked["kind"]](client, asked)
+def plan_change(client: Client, asked: Json) -> Change:
+    """Plan the change that `asked["kind"]` names. Raise SwarmError if that isn't possible."""
+    return _PLANNERS[asked["kind"]](client, asked)
 
 
-def plan_change(client: Client, change: Change) -> Json:
-    """Return what the change would do. Applying it later fails if its object changes meanwhile."""
-    with locate_errors(change.stack) if change.stack else nullcontext():
-        answer = client.cluster.plan([change.request])
-    getattr(change.request, change.request.WhichOneof("kind") or "").check_index = answer.index
-    return plan_to_json(answer) | {"Warnings": [*change.warnings, *answer.warnings]}
+def _plan_request(
+    client: Client, request: api.PlannedChange, warnings: Sequence[str] = ()
+) -> Change:
+    answer = client.cluster.plan([request])
+    getattr(request, request.WhichOneof("kind") or "").check_index = answer.index
+    answer.warnings[:0] = warnings
+    plan = plan_to_json(answer)
+    # A promotion changes no spec, and may have no other replica left to replace.
+    plan["Changes"] |= request.HasField("end_canaries")
+    return Change(plan, partial(_send_request, request))
 
 
-def apply_change(client: Client, change: Change) -> None:
-    """Send a planned change to the managers. Raise SwarmError if they refuse it."""
-    request = change.request
+def _send_request(request: api.PlannedChange, client: Client) -> None:
     match request.WhichOneof("kind"):
         case "update_service":
             client.services.update(request.update_service)
@@ -61,13 +55,22 @@ def apply_change(client: Client, change: Change) -> None:
             client.services.remove(removal.reference, check_index=removal.check_index)
         case "update_node":
             client.nodes.update(request.update_node)
+        case "rollback_stack":
+            client.stacks.rollback(request.rollback_stack)
+        case "end_canaries":
+            client.cluster.end_canaries(request.end_canaries)
         case _:
             client.stacks.deploy(request.deploy_stack)
 
 
+def _describe_in_words(*notes: str) -> Json:
+    """Return the plan of a change that managers can't rehearse."""
+    return plan_to_json(api.PlanResponse(notes=notes)) | {"Changes": True}
+
+
 def _scale_service(client: Client, asked: Json) -> Change:
-    planned = services.plan_change(client, asked["id"], services.scale_to(asked["replicas"]))
-    return Change(planned, warn_of_ignored_count(planned.update_service.spec))
+    request = services.plan_change(client, asked["id"], services.scale_to(asked["replicas"]))
+    return _plan_request(client, request, warn_of_ignored_count(request.update_service.spec))
 
 
 def _replace_image(client: Client, asked: Json) -> Change:
@@ -79,22 +82,89 @@ def _replace_image(client: Client, asked: Json) -> Change:
         warnings.extend(pin_new_image(client, spec, deployed, None))
         return spec
 
-    return Change(services.plan_change(client, asked["id"], set_image), warnings)
+    return _plan_request(client, services.plan_change(client, asked["id"], set_image), warnings)
 
 
 def _restart_service(client: Client, asked: Json) -> Change:
-    return Change(services.plan_change(client, asked["id"], services.force_update))
+    return _plan_request(client, services.plan_change(client, asked["id"], services.force_update))
 
 
-def _roll_back_service(_client: Client, asked: Json) -> Change:
+def _roll_back_service(client: Client, asked: Json) -> Change:
     request = api.UpdateServiceRequest(
         service_id=asked["id"], rollback=True, rollback_to=asked["revision"]
     )
-    return Change(api.PlannedChange(update_service=request))
+    return _plan_request(client, api.PlannedChange(update_service=request))
 
 
-def _remove_service(_client: Client, asked: Json) -> Change:
-    return Change(api.PlannedChange(remove_service=api.RemoveServiceRequest(reference=asked["id"])))
+def _remove_service(client: Client, asked: Json) -> Change:
+    request = api.RemoveServiceRequest(reference=asked["id"])
+    return _plan_request(client, api.PlannedChange(remove_service=request))
+
+
+def _run_job(client: Client, asked: Json) -> Change:
+    service = client.services.get(asked["id"]).service
+    plan = _describe_in_words(f"A run of {service.name} starts now. Its schedule stays as it is.")
+    return Change(plan, partial(_start_run, service.id))
+
+
+def _start_run(service_id: str, client: Client) -> None:
+    client.services.run(service_id)
+
+
+def _end_canaries(client: Client, asked: Json) -> Change:
+    target = {"stack": asked["stack"]} if "stack" in asked else {"service": asked["id"]}
+    request = api.EndCanariesRequest(promote=asked["kind"] == "promote", **target)
+    return _plan_request(client, api.PlannedChange(end_canaries=request))
+
+
+def _roll_back_stack(client: Client, asked: Json) -> Change:
+    request = api.RollbackStackRequest(name=asked["stack"], to=asked["release"])
+    return _plan_request(client, api.PlannedChange(rollback_stack=request))
+
+
+def _deploy_stack(client: Client, asked: Json) -> Change:
+    _refuse_viewer(client)
+    stack = definitions.read_pasted_stack(asked["name"], asked["text"])
+    warnings = resolve_images(client, stack, "always")
+    return _plan_deployment(client, stack, warnings, prune=bool(asked.get("prune")))
+
+
+def _edit_stack(client: Client, asked: Json) -> Change:
+    _refuse_viewer(client)
+    deployed = definitions.read_deployed_specs(client, asked["name"])
+    before = definitions.read_pasted_stack(asked["name"], asked["loadedText"])
+    after = definitions.read_pasted_stack(asked["name"], asked["text"])
+    stack = definitions.edit_stack(deployed, before, after)
+    warnings = definitions.pin_edited_images(client, stack.services, deployed)
+    return _plan_deployment(client, stack, warnings, prune=not set(deployed) <= set(stack.names))
+
+
+def _refuse_viewer(client: Client) -> None:
+    """Let the managers refuse a viewer before a file is read, which can take long."""
+    client.cluster.plan([])
+
+
+def _plan_deployment(client: Client, stack: Stack, warnings: list[str], *, prune: bool) -> Change:
+    request = api.PlannedChange(deploy_stack=deploy_request(stack, prune=prune))
+    with locate_errors(stack):
+        return _plan_request(client, request, [*map(str, stack.notes), *warnings])
+
+
+def _back_up_volume(client: Client, asked: Json) -> Change:
+    request = api.CreateTransferRequest(
+        kind=api.TRANSFER_KIND_BACKUP, volume=asked["name"], node=asked["node"]
+    )
+    view = client.transfers.create(copy_with(request, dry_run=True))
+    volumes = name_volumes(view.transfer.volumes)
+    plan = _describe_in_words(
+        f"Back up {volumes} on {view.hostname} to {view.target_name}.",
+        *(f"The tasks of {name} are paused for a moment." for name in view.services),
+    )
+    return Change(plan, partial(_start_transfer, request))
+
+
+def _start_transfer(request: api.CreateTransferRequest, client: Client) -> None:
+    client.transfers.create(request)
 
 
 def _set_availability(client: Client, asked: Json) -> Change:
@@ -103,63 +173,24 @@ def _set_availability(client: Client, asked: Json) -> Change:
     node.spec.ClearField("drain")
     if asked.get("isRolling"):
         node.spec.drain.max_unavailable = 1
-        node.spec.drain.stop_stateful = bool(asked.get("stopsStateful"))
+        node.spec.drain.stop_stateful = asked.get("data") == "stop"
+        node.spec.drain.move_volumes = asked.get("data") == "move"
     request = api.UpdateNodeRequest(node_id=node.id, version=node.meta.version, spec=node.spec)
-    return Change(api.PlannedChange(update_node=request))
+    return _plan_request(client, api.PlannedChange(update_node=request))
 
 
-def _deploy_stack(client: Client, asked: Json) -> Change:
-    # Reading a file can take long, so the managers first get the chance to refuse a viewer.
-    client.cluster.plan([])
-    stack = read_pasted_stack(asked["name"], asked["text"])
-    warnings = [*map(str, stack.notes), *resolve_images(client, stack, "always")]
-    request = deploy_request(stack, prune=bool(asked.get("prune")))
-    return Change(api.PlannedChange(deploy_stack=request), warnings, stack)
-
-
-def read_pasted_stack(name: str, text: str) -> Stack:
-    """Read a Compose file without touching this machine's files or environment variables.
-
-    Raise SwarmError if the file is invalid or needs other files.
-    """
-    needed: list[str] = []
-
-    def read_file(path: str) -> bytes:
-        if path == _COMPOSE_FILE:
-            return text.encode(errors="replace")
-        if path == f"{_FOLDER}/.env":
-            raise FileNotFoundError(errno.ENOENT, "No such file")
-        # Pretend that the file is empty, so that the error can name all missing files.
-        needed.append(path)
-        return b""
-
-    loader = Loader(read_file, {}, _FOLDER, f"{_FOLDER}/~", Dialect.STACK)
-    try:
-        stack = read_stack(loader.load([_COMPOSE_FILE], name=name), name)
-    except (ComposeError, SwarmError) as error:
-        raise _needs_files(needed) if needed else SwarmError(str(error)) from None
-    needed += [build.context for build in stack.builds]
-    sources = (mount.source for spec in stack.services for mount in spec.task.container.mounts)
-    needed += [source for source in sources if f"{source}/".startswith(f"{_FOLDER}/")]
-    if needed:
-        raise _needs_files(needed)
-    return stack
-
-
-def _needs_files(paths: list[str]) -> SwarmError:
-    names = ", ".join(dict.fromkeys(path.replace(_FOLDER, ".", 1) for path in paths))
-    return SwarmError(
-        f"This Compose file needs other files: {names}. Deploy it from its folder with `swarmctl "
-        "stack deploy`."
-    )
-
-
-_BUILDERS: dict[str, Callable[[Client, Json], Change]] = {
+_PLANNERS: dict[str, Callable[[Client, Json], Change]] = {
     "scale": _scale_service,
     "image": _replace_image,
     "restart": _restart_service,
     "rollback": _roll_back_service,
     "remove": _remove_service,
-    "availability": _set_availability,
+    "run": _run_job,
+    "promote": _end_canaries,
+    "abort": _end_canaries,
+    "rollbackStack": _roll_back_stack,
     "deploy": _deploy_stack,
+    "edit": _edit_stack,
+    "backup": _back_up_volume,
+    "availability": _set_availability,
 }

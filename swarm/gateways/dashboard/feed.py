@@ -17,12 +17,12 @@ from swarm.gateways.dashboard.rows import (
     WATCHED_TABLES,
     Mirror,
     Tables,
+    caller_row,
     drill_row,
     manager_row,
     problem_row,
-    user_row,
 )
-from swarm.gateways.dashboard.threads import call_in_thread, iterate_in_thread
+from swarm.gateways.dashboard.threads import SharedAnswers, call_in_thread, iterate_in_thread
 from swarm.model.acting import Visitor
 from swarm.model.units import NS_PER_MS
 
@@ -54,6 +54,7 @@ class Feed:
         self._client = client.clone(acts_as=visitor)
         self._visitor = visitor
         self._endpoint = client.endpoints[0]
+        self.shared = SharedAnswers()
         self._mirror = Mirror()
         self._backlogs: set[_Backlog] = set()
         # Each entry is a time in Unix milliseconds, and the node that has led since then.
@@ -119,7 +120,8 @@ class Feed:
     async def _watch_store(self, client: Client) -> None:
         # If the person's rights change, the manager ends all streams, and we get here again.
         answer = await call_in_thread(client.users.get_caller)
-        self._mirror.put_row("cluster", "user", user_row(answer.user))
+        self.shared.forget_answers()
+        self._mirror.put_row("cluster", "user", caller_row(answer.user))
         self._mirror.begin_listing()
         request = api.WatchRequest(tables=WATCHED_TABLES)
         responses = client.follow(lambda stubs: stubs.control.Watch, request, resume=False)

@@ -14,12 +14,23 @@ from typing import NamedTuple
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from swarm import api
-from swarm.client import Client, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import OutdatedPlanError
-from swarm.client.operations.history import author_of, find_differences
-from swarm.gateways.dashboard.changes import Change, apply_change, plan_change, prepare_change
-from swarm.gateways.dashboard.rows import loss_row
+from swarm.client.operations.history import author_of
+from swarm.client.operations.volumes import list_volumes
+from swarm.gateways.dashboard.changes import Change, plan_change
+from swarm.gateways.dashboard.definitions import read_deployed_specs, write_definition
+from swarm.gateways.dashboard.rows import (
+    image_row,
+    list_differences,
+    loss_row,
+    release_row,
+    user_row,
+    volume_row,
+)
+from swarm.gateways.dashboard.threads import SharedAnswers
 from swarm.model.docker.json_values import Json
+from swarm.model.transfers import has_ended, kind_name
 from swarm.model.units import NS_PER_MS
 from swarm.model.usage import USAGE_STEP_S
 from swarm.model.users import record_to_json
@@ -34,6 +45,7 @@ class Call(NamedTuple):
     client: Client
     # Maps the id of the tab's latest plan to its change. "Apply" sends exactly this change.
     change_by_plan: dict[str, Change]
+    shared: SharedAnswers
     request: Json
     inputs: queue.SimpleQueue[Json | None]
 
@@ -54,9 +66,8 @@ def _follow_events(call: Call) -> Iterator[Json]:
 
 
 def _follow_audit(call: Call) -> Iterator[Json]:
-    request = api.AuditRequest(
-        since_ns=int(call.request["sinceNs"]), tail=_RECORDS_MAX, follow=True
-    )
+    user, stack = call.request["user"], call.request["stack"]
+    request = api.AuditRequest(user=user, stack=stack, tail=_RECORDS_MAX, follow=True)
     for response in call.client.users.audit(request):
         yield {"records": list(map(record_to_json, response.records))}
 
@@ -130,24 +141,58 @@ def _list_history(call: Call) -> Iterator[Json]:
             "revision": revision.revision,
             "createdAt": revision.meta.created_at_ns // NS_PER_MS,
             "author": author_of(revision),
-            "differences": [
-                difference.to_json()
-                for difference in (
-                    find_differences(specs[number - 1], specs[number]) if number else ()
-                )
-            ],
+            "differences": list_differences(specs[number - 1], specs[number]) if number else [],
         }
         for number, revision in enumerate(revisions)
     ]
     yield {"revisions": rows[::-1]}
 
 
+def _list_releases(call: Call) -> Iterator[Json]:
+    """Yield a stack's releases, newest first. A stack from Docker's own client has none."""
+    try:
+        views = call.client.stacks.history(call.request["stack"])
+    except NotFoundError:
+        views = ()
+    yield {"releases": list(map(release_row, reversed(views)))}
+
+
+def _load_definition(call: Call) -> Iterator[Json]:
+    stack = call.request["stack"]
+    yield {"text": write_definition(stack, read_deployed_specs(call.client, stack))}
+
+
+def _list_volumes(call: Call) -> Iterator[Json]:
+    def ask_nodes() -> Json:
+        volumes, warnings = list_volumes(call.client)
+        running = (view.transfer for view in call.client.transfers.list())
+        activity_by_volume = {
+            f"{name}@{transfer.node_id}": kind_name(transfer)
+            for transfer in running
+            if not has_ended(transfer)
+            for name in transfer.volumes
+        }
+        rows = list(map(volume_row, volumes))
+        return {"volumes": rows, "transfers": activity_by_volume, "warnings": warnings}
+
+    yield call.shared.get_answer("volumes", ask_nodes)
+
+
+def _list_images(call: Call) -> Iterator[Json]:
+    yield call.shared.get_answer(
+        "images", lambda: {"images": list(map(image_row, call.client.images.list()))}
+    )
+
+
+def _list_users(call: Call) -> Iterator[Json]:
+    yield {"users": list(map(user_row, call.client.users.list()))}
+
+
 def _plan(call: Call) -> Iterator[Json]:
-    change = prepare_change(call.client, call.request)
-    plan = plan_change(call.client, change) | {"ID": secrets.token_hex(8)}
+    change, plan_id = plan_change(call.client, call.request), secrets.token_hex(8)
     call.change_by_plan.clear()
-    call.change_by_plan[plan["ID"]] = change
-    yield plan
+    call.change_by_plan[plan_id] = change
+    yield change.plan | {"ID": plan_id}
 
 
 def _apply(call: Call) -> Iterator[Json]:
@@ -155,7 +200,7 @@ def _apply(call: Call) -> Iterator[Json]:
     if change is None:
         raise SwarmError("The plan has expired. Nothing was changed.")
     try:
-        apply_change(call.client, change)
+        change.apply(call.client)
     except OutdatedPlanError as error:
         # The managers' message names command-line flags, which the page doesn't have.
         raise SwarmError("Somebody else has made a change since you saw the plan.") from error
@@ -169,6 +214,11 @@ METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
     "Stats": _follow_stats,
     "Usage": _get_usage,
     "History": _list_history,
+    "Releases": _list_releases,
+    "Definition": _load_definition,
+    "Volumes": _list_volumes,
+    "Images": _list_images,
+    "Users": _list_users,
     "ServiceLogs": _follow_logs,
     "Attach": _attach,
     "Drill": _drill,

@@ -9,8 +9,11 @@ from collections import defaultdict
 from typing import Any
 
 from swarm import api
+from swarm.client.operations.history import describe_result, find_differences
+from swarm.client.operations.plans import VERB_BY_ACTION
+from swarm.gateways.dashboard.addresses import describe_certificate, find_urls, is_of_certificates
 from swarm.model.autoscaling import describe_autoscaling
-from swarm.model.conditions import conditions_of, describe_condition, is_blocked
+from swarm.model.conditions import conditions_of, describe_condition, is_blocked, list_kinds
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import (
     AVAILABILITY,
@@ -21,16 +24,34 @@ from swarm.model.docker.enum_names import (
     UPDATE_STATE,
     EnumNames,
 )
+from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json
 from swarm.model.ports import group_ports
+from swarm.model.reference import display_image
 from swarm.model.restart import streak_of
-from swarm.model.schedules import describe_schedule, describe_schedule_problem, is_idle
-from swarm.model.stacks import stack_of
+from swarm.model.schedules import (
+    describe_schedule,
+    describe_schedule_problem,
+    is_idle,
+    is_scheduled,
+    state_name,
+)
+from swarm.model.settings import BACKUP
+from swarm.model.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
 from swarm.model.units import NS_PER_MS, ellipsis
-from swarm.model.updates import describe_canary, writes_data
-from swarm.model.users import role_name
+from swarm.model.updates import awaited_to_complete, describe_canary, has_canary, writes_data
+from swarm.model.users import describe_rights, role_name
+from swarm.model.volumes import is_named_volume, short_volume_name
 
-WATCHED_TABLES = (api.TABLE_NODE, api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK)
+WATCHED_TABLES = (
+    api.TABLE_NODE,
+    api.TABLE_SERVICE,
+    api.TABLE_SERVICE_REVISION,
+    api.TABLE_TASK,
+    api.TABLE_NETWORK,
+    api.TABLE_SECRET,
+    api.TABLE_CONFIG,
+)
 # Thousands of tasks may fail with the same long error, so rows hold only its beginning.
 _ERROR_WIDTH_MAX = 300
 _RAFT_ROLE = EnumNames(api.RaftRole, separator="_")
@@ -79,7 +100,7 @@ class Mirror:
         return changes
 
 
-def user_row(user: api.User) -> Json:
+def caller_row(user: api.User) -> Json:
     """Return the rights from which the page chooses its buttons."""
     return {
         "name": user.spec.annotations.name,
@@ -135,6 +156,81 @@ def loss_row(loss: api.Loss) -> Json:
     return {"nodeId": loss.node_ids[0], "findings": findings}
 
 
+def user_row(user: api.User) -> Json:
+    return {
+        "id": user.id,
+        "name": user.spec.annotations.name,
+        "rights": describe_rights(user.spec),
+        "createdAt": user.meta.created_at_ns // NS_PER_MS,
+        "tokens": [
+            {
+                "id": token.id,
+                "description": token.description,
+                "expiresAt": token.expires_at_ns // NS_PER_MS,
+            }
+            for token in user.tokens
+        ],
+    }
+
+
+def image_row(image: api.Image) -> Json:
+    return {
+        "id": image.id,
+        "names": list(image.names),
+        "bytes": size_of(image),
+        "addedAt": image.meta.created_at_ns // NS_PER_MS,
+        "author": image.who,
+        "nodeIds": list(image.keeper_node_ids),
+    }
+
+
+def volume_row(volume: api.Volume) -> Json:
+    backup = volume.backup
+    return {
+        "id": f"{volume.name}@{volume.node_id}",
+        "name": volume.name,
+        "shortName": short_volume_name(volume.name),
+        "stack": stack_of(volume.labels) or stack_of_name(volume.name),
+        "serviceId": volume.labels.get(SERVICE_LABEL, ""),
+        "nodeId": volume.node_id,
+        "hostname": volume.hostname,
+        "bytes": volume.size_bytes if volume.HasField("size_bytes") else None,
+        "status": volume.status,
+        "isLost": volume.is_lost,
+        "backupAt": backup.last.taken_at_ns // NS_PER_MS,
+        "backupBytes": backup.last.size_bytes,
+        "backupTarget": backup.target_name,
+        "backupError": backup.error or backup.warning,
+    }
+
+
+def release_row(view: api.ReleaseView) -> Json:
+    release = view.release
+    changes = [
+        {
+            "name": change.name,
+            "action": VERB_BY_ACTION[change.action],
+            "differences": list_differences(change.before, change.after)
+            if change.action == api.STACK_ACTION_UPDATED
+            else [],
+        }
+        for change in view.changes
+    ]
+    return {
+        "number": release.number,
+        "createdAt": release.meta.created_at_ns // NS_PER_MS,
+        "author": release.who,
+        "result": describe_result(release),
+        "reason": release.result.reason,
+        "rollbackTo": release.rollback_to,
+        "changes": changes,
+    }
+
+
+def list_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[Json]:
+    return [difference.to_json() for difference in find_differences(old, new)]
+
+
 def _node_row(node: api.Node) -> Json:
     return {
         "name": node.description.hostname or node.id,
@@ -149,6 +245,7 @@ def _node_row(node: api.Node) -> Json:
         "changedAt": node.status.changed_at_ns // NS_PER_MS,
         "quarantine": node.quarantine.reason,
         "conditions": list(map(describe_condition, conditions_of(node))),
+        "conditionKinds": list_kinds(node),
         "isBlocked": is_blocked(node),
     }
 
@@ -160,7 +257,13 @@ def _service_row(service: api.Service) -> Json:
         "taskRevision": service.task_revision,
         "previousRevision": service.previous_revision,
         "ports": [
-            f"{published}:{target}/{PROTOCOL.name_of(port.protocol)}"
+            {
+                "published": published,
+                "target": target,
+                "protocol": PROTOCOL.name_of(port.protocol),
+                "hostIp": port.host_ip,
+                "isHostMode": port.publish_mode == api.PUBLISH_MODE_HOST,
+            }
             for port, published, target in group_ports(service.ports)
         ],
         "pending": service.pending.message,
@@ -171,7 +274,9 @@ def _service_row(service: api.Service) -> Json:
         "isIdle": is_idle(service),
         "schedule": describe_schedule(service),
         "scheduleProblem": describe_schedule_problem(service),
+        "job": _job_row(service) if is_scheduled(service) else None,
         "quarantine": service.quarantine.reason,
+        "hasCanary": has_canary(service),
         "canary": describe_canary(service),
         "updateState": UPDATE_STATE.name_of(service.update.state),
         "updateStartedAt": service.update.started_at_ns // NS_PER_MS,
@@ -179,11 +284,43 @@ def _service_row(service: api.Service) -> Json:
     }
 
 
+def _job_row(service: api.Service) -> Json:
+    schedule = service.schedule
+    runs = {run.number: run for run in (service.run, schedule.previous_run, schedule.failed_run)}
+    return {
+        "expression": schedule.expression,
+        "timezone": schedule.timezone,
+        "nextAt": 0 if schedule.suspended else schedule.next_ns // NS_PER_MS,
+        "runs": [
+            {
+                "number": run.number,
+                "state": state_name(run),
+                "startedAt": run.started_at_ns // NS_PER_MS,
+                "endedAt": run.ended_at_ns // NS_PER_MS,
+                "reason": run.reason,
+            }
+            for run in runs.values()
+            if run.number
+        ],
+    }
+
+
 def _revision_row(revision: api.ServiceRevision) -> Json:
-    spec = revision.spec
+    spec, container = revision.spec, revision.spec.task.container
     return {
         "stack": stack_of(spec.annotations.labels),
-        "image": spec.task.container.image.partition("@")[0],
+        "image": display_image(container.image),
+        "digest": container.image.partition("@")[2],
+        "urls": find_urls(spec.annotations.labels),
+        "awaits": sorted(awaited_to_complete([spec])),
+        "backupTarget": spec.annotations.labels.get(BACKUP.label, ""),
+        # The ids of its networks, secrets and configs, and the names of its volumes.
+        "uses": [
+            *(network.network_id for network in spec.task.networks),
+            *(secret.secret_id for secret in container.secrets),
+            *(config.config_id for config in container.configs),
+            *(mount.source for mount in container.mounts if is_named_volume(mount)),
+        ],
         "mode": (spec.WhichOneof("mode") or "").removesuffix("_service").replace("_", " "),
         "isContainer": is_container(spec),
         "writesData": writes_data(spec),
@@ -211,7 +348,33 @@ def _task_row(task: api.Task) -> tuple[object, ...]:
         ellipsis(task.status.err, _ERROR_WIDTH_MAX) if task.status.err else "",
         streak.failures,
         streak.since_ns // NS_PER_MS,
+        task.run,
+        *(volume.name for volume in task.volumes),
     )
+
+
+def _network_row(network: api.Network) -> Json:
+    spec = network.spec
+    options = ("ingress", "attachable", "internal", "encrypted")
+    return {
+        "name": spec.annotations.name,
+        "subnet": network.subnet,
+        "options": [name for name in options if getattr(spec, name)],
+    }
+
+
+def _file_row(row: api.Secret | api.Config) -> Json:
+    """Return the row of a secret or config. It never has the data."""
+    annotations = row.spec.annotations
+    is_internal = isinstance(row, api.Config) and is_of_certificates(annotations)
+    return {
+        "name": annotations.name,
+        "stack": stack_of_annotations(annotations),
+        "createdAt": row.meta.created_at_ns // NS_PER_MS,
+        "author": row.who,
+        "isOfCertificates": is_internal,
+        "certificate": describe_certificate(annotations) if is_internal else None,
+    }
 
 
 # The keys are the field names of `api.Object`, and serve as the names of the tables.
@@ -220,4 +383,7 @@ _ROW_BUILDERS: dict[str, Any] = {
     "service": _service_row,
     "service_revision": _revision_row,
     "task": _task_row,
+    "network": _network_row,
+    "secret": _file_row,
+    "config": _file_row,
 }

@@ -129,7 +129,8 @@ class Tab:
 
     async def _run(self, name: str, request: Json, call: _OpenCall) -> AsyncGenerator[str]:
         with self._feed.connect(self._visitor) as client:
-            results = METHODS[name](Call(client, self._change_by_plan, request, call.inputs))
+            plans, shared = self._change_by_plan, self._feed.shared
+            results = METHODS[name](Call(client, plans, shared, request, call.inputs))
             try:
                 async for result in iterate_in_thread(map(json.dumps, results)):
                     yield result

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import threading
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
@@ -16,13 +17,15 @@ from swarm.host.trees import file_sizes
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import Volumes
 
-# A volume whose files can't be listed in this time has an unknown size.
-WALK_TIMEOUT_S = 2.0
-WALK_INTERVAL_MIN_S = 60.0
+# A volume whose files can't be listed in this time has an unknown size. That takes millions.
+WALK_TIMEOUT_S = 120.0
+# A new volume fills quickly, so its first intervals are short. They double up to the usual one.
+FIRST_INTERVAL_S = 2.0
+_USUAL_INTERVAL_S = 60.0
 # A large volume is measured less often, so that it takes at most this share of the time.
 _WALK_SHARE = 1 / 300
-# The caller must also record the node's usage. Volumes that are left over come first next time.
-_ROUND_TIMEOUT_S = 10.0
+# The caller must also record the node's usage, so longer walks continue without it.
+_WAIT_S = 2.0
 
 
 class _Size(NamedTuple):
@@ -30,9 +33,10 @@ class _Size(NamedTuple):
 
     size_bytes: float | None
     due_s: float
+    interval_s: float
 
 
-_UNMEASURED = _Size(math.nan, -math.inf)
+_UNMEASURED = _Size(math.nan, -math.inf, FIRST_INTERVAL_S / 2)
 
 
 class VolumeSizes:
@@ -41,6 +45,7 @@ class VolumeSizes:
         self._clock = clock
         self._size_by_name: dict[str, _Size] = {}
         self._listed_names: set[str] = set()
+        self._walking: asyncio.Task[None] | None = None
 
     def fill_sizes(self, volumes: Iterable[api.Volume]) -> None:
         """Set the known sizes without waiting. The next `measure` also covers these volumes."""
@@ -52,17 +57,24 @@ class VolumeSizes:
 
     async def measure(self, names: Collection[str]) -> dict[str, float]:
         """Measure the volumes that are due. Return each one's bytes on this node, or NaN."""
-        wanted, self._listed_names = self._listed_names.union(names), set()
-        if due := [name for name in wanted if self._get_size(name).due_s <= self._clock()]:
-            due.sort(key=lambda name: self._get_size(name).due_s)
-            with suppress(RuntimeFailed, RuntimeRefused, OSError):
-                async with asyncio.timeout(_ROUND_TIMEOUT_S):
-                    on_disk = {volume.name for volume in await self._volumes.on_disk()}
-                    for name in self._size_by_name.keys() - on_disk - wanted:
-                        del self._size_by_name[name]
-                    for name in due:
-                        self._size_by_name[name] = await self._walk_volume(name, on_disk)
+        if self._walking is None or self._walking.done():
+            wanted, self._listed_names = self._listed_names.union(names), set()
+            self._walking = asyncio.create_task(self._walk_due(wanted))
+        if (await asyncio.wait([self._walking], timeout=_WAIT_S))[0]:
+            self._walking.result()
         return {name: self._get_size(name).size_bytes or 0 for name in names}
+
+    async def _walk_due(self, wanted: Collection[str]) -> None:
+        due = [name for name in wanted if self._get_size(name).due_s <= self._clock()]
+        if not due:
+            return
+        with suppress(RuntimeFailed, RuntimeRefused, OSError):
+            on_disk = {volume.name for volume in await self._volumes.on_disk()}
+            for name in self._size_by_name.keys() - on_disk - {*wanted}:
+                del self._size_by_name[name]
+            # Small volumes come first, so that they needn't wait for large ones.
+            for name in sorted(due, key=lambda name: self._get_size(name).interval_s):
+                self._size_by_name[name] = await self._walk_volume(name, on_disk)
 
     def _get_size(self, name: str) -> _Size:
         return self._size_by_name.get(name, _UNMEASURED)
@@ -72,17 +84,22 @@ class VolumeSizes:
         began_s, size_bytes = self._clock(), None
         # A volume with options is a mount of something else, such as a folder of the machine.
         if name in on_disk and not volume.options:
-            size_bytes = await asyncio.to_thread(self._measure_folder, Path(volume.mountpoint))
-        interval_s = max(WALK_INTERVAL_MIN_S, (self._clock() - began_s) / _WALK_SHARE)
-        return _Size(size_bytes, began_s + interval_s)
+            folder, is_unwanted = Path(volume.mountpoint), threading.Event()
+            try:
+                size_bytes = await asyncio.to_thread(self._measure_folder, folder, is_unwanted)
+            finally:
+                is_unwanted.set()  # The agent can't exit while the thread runs.
+        doubled_s = min(2 * self._get_size(name).interval_s, _USUAL_INTERVAL_S)
+        interval_s = max(doubled_s, (self._clock() - began_s) / _WALK_SHARE)
+        return _Size(size_bytes, began_s + interval_s, interval_s)
 
-    def _measure_folder(self, folder: Path) -> float:
+    def _measure_folder(self, folder: Path, is_unwanted: threading.Event) -> float:
         """Return a folder's bytes, or NaN if the agent may not read it or it has too many files."""
         if not os.access(folder, os.R_OK | os.X_OK):
             return math.nan
         deadline_s, total_bytes = self._clock() + WALK_TIMEOUT_S, 0
         for size_bytes in file_sizes(folder):
             total_bytes += size_bytes
-            if self._clock() > deadline_s:
+            if self._clock() > deadline_s or is_unwanted.is_set():
                 return math.nan
         return total_bytes

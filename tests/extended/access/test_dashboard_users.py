@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from swarm import api
-from tests.support.browser import TIMEOUT_MS, WINDOW, press
+from tests.support.browser import TIMEOUT_MS, WINDOW, edit_definition, press
 from tests.support.browser_fixtures import browser, enter_quiet_network
 from tests.support.dashboards import run_dashboard, write_certificate
 from tests.support.users import create_user
@@ -24,11 +24,14 @@ services:
     healthcheck: {{test: "echo {MARKER}", interval: 1s}}
     configs: [notes]
     secrets: [key]
+    volumes: ["data:/{MARKER}"]
   broken:
     image: swarm/demo
     entrypoint: [/{MARKER}]
 configs:
   notes: {{content: {MARKER}}}
+volumes:
+  data:
 secrets:
   key: {{file: key}}
 """
@@ -71,6 +74,8 @@ def test_each_person_sees_and_changes_only_their_own(
     def look_at_bank(page):
         views = {"/": "bank_broken", "/services": "bank_web", "/events": "bank_broken.1"}
         views |= {"/nodes/manager-1": "bank_web.1", "/services/bank_broken": "Slots"}
+        views |= {"/stacks": "bank", "/stacks/bank": "bank_data", "/volumes": "bank_data"}
+        views |= {"/images": "bank_web", "/networks": "bank_default", "/secrets": "bank_notes"}
         for path, text in (views | {"/services/bank_web": "Slots"}).items():
             page.goto(path)
             expect(page.get_by_role("main")).to_contain_text(text)
@@ -79,7 +84,8 @@ def test_each_person_sees_and_changes_only_their_own(
     (tmp_path / "key").write_text(MARKER)
     (tmp_path / "bank.yaml").write_text(STACK)
     cluster.do("stack", "deploy", "-c", str(tmp_path / "bank.yaml"), "bank")
-    cluster.do("service", "create", "--name=shop_web", "--network=none", "swarm/demo")
+    (tmp_path / "shop.yaml").write_text("services: {web: {image: swarm/demo}}")
+    cluster.do("stack", "deploy", "-c", str(tmp_path / "shop.yaml"), "shop")
     until(lambda: MARKER in cluster.do("service", "ps", "--no-trunc", "bank_broken"))
     [task] = until(lambda: cluster.running("bank_web"))
     calls = {
@@ -89,6 +95,9 @@ def test_each_person_sees_and_changes_only_their_own(
         "Attach": {"reference": task, "exec": {"command": ["env"]}},
         "Plan": {"kind": "restart", "id": "bank_web"},
         "Drill": {"node": "manager-1"},
+        "Releases": {"stack": "bank"},
+        "Definition": {"stack": "bank"},
+        "Users": {},
     }
     admin = create_user(cluster, "ada", role=api.USER_ROLE_ADMIN)
     deployer = create_user(cluster, "dora", "shop")
@@ -103,13 +112,22 @@ def test_each_person_sees_and_changes_only_their_own(
         look_at_bank(admins_page)
         expect(admins_page.get_by_role("log")).to_contain_text(MARKER)
         assert MARKER in "".join(admins_frames)
+        admins_page.goto("/secrets")
+        expect(admins_page.get_by_role("row", name="bank_key")).to_contain_text("bank_web")
+        admins_page.goto("/users")
+        expect(admins_page.get_by_role("row", name="dora")).to_contain_text("deployer of shop")
 
         with log_in(viewer) as (page, frames):
             look_at_bank(page)
             page.goto("/nodes/manager-1")
             expect(page.get_by_role("main")).to_contain_text("bank_web.1")
             expect(page.get_by_role("button", name="Drain")).to_have_count(0)
-            expect(page.get_by_role("link", name="Deploy")).to_have_count(0)
+            expect(page.get_by_role("link", name="Users")).to_have_count(0)
+            for path in ("/users", "/deploy", "/stacks/bank/edit"):
+                page.goto(path)
+                expect(page.get_by_role("heading")).to_have_text("Not found")
+            page.goto("/secrets")
+            expect(page.get_by_role("row", name="bank_key")).to_contain_text("hidden")
             assert not cluster.rows("audit", "--refused")
             assert all("User vera may not" in text for text in page.evaluate(ASK_ANYWAY, calls))
             press(page, "Log out")
@@ -119,6 +137,9 @@ def test_each_person_sees_and_changes_only_their_own(
         with log_in(deployer) as (page, frames):
             look_at_bank(page)
             expect(page.get_by_role("main").get_by_role("button")).to_have_count(0)
+            page.goto("/stacks/bank")
+            expect(page.get_by_role("row", name="bank_data")).to_contain_text("hidden")
+            expect(page.get_by_role("button", name="Edit")).to_have_count(0)
             page.screenshot(path=tmp_path / "other-stack.png")
             assert not cluster.rows("audit", "--refused", "--user=dora")
             assert all("User dora may not" in text for text in page.evaluate(ASK_ANYWAY, calls))
@@ -129,6 +150,9 @@ def test_each_person_sees_and_changes_only_their_own(
             expect(page.get_by_role("dialog")).to_contain_text("1 task to start")
             press(page, "Do it")
             expect(page.get_by_role("main")).to_contain_text("All 2 tasks are running.")
+            page.goto("/stacks/shop/edit")
+            edit_definition(page, "replicas: 2", "replicas: 3")
+            expect(page.get_by_role("list", name="Releases")).to_contain_text("Release 2 succeeded")
             page.goto("/deploy")
             page.get_by_label("Name of the stack").fill("shop")
             page.get_by_label("Paste the file").fill(
@@ -136,12 +160,12 @@ def test_each_person_sees_and_changes_only_their_own(
             )
             press(page, "Show the plan")
             expect(page.get_by_role("dialog")).to_contain_text("User dora may not mount")
-            page.goto("/events")
+            page.goto("/audit")
             audit = page.get_by_role("group", name="Audit log")
             expect(audit.get_by_role("row", name="replicas 1 -> 2")).to_contain_text(
                 "dora127.0.0.1"
             )
-            page.screenshot(path=tmp_path / "events.png")
+            page.screenshot(path=tmp_path / "audit.png")
 
             cluster.do("user", "update", "--role=viewer", "dora")
             expect(page.get_by_role("banner")).to_contain_text("dora, viewer of shop")

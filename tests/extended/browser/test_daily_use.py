@@ -3,19 +3,72 @@
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.browser import create, press, summary_of
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.support.browser import WINDOW, create, deploy_wiki, edit_definition, press, summary_of
 from tests.support.cluster import on_oci
 from tests.support.paths import ROOT
+from tests.support.users import create_user
 from tests.support.waiting import until
 
 pytestmark = on_oci
 
 
 TOOLS = ROOT / "deploy" / "ui"
+PHONE = {"width": 360, "height": 740}
+# Returns the elements that reach beyond the window. A terminal scrolls by itself.
+FIND_CUT_OFF = """() => [...document.querySelectorAll("body :not(.xterm *)")]
+  .filter((one) => one.getBoundingClientRect().right > innerWidth).map((one) => one.outerHTML)"""
+
+
+def load_failing_image(cluster, folder):
+    """Load the image broken:2, whose command prints a line in red and fails."""
+    script = b"#!/bin/busybox sh\nprintf '\\033[31mno database\\033[0m at <db>\\n'\nexit 3\n"
+    entries = [
+        Entry("bin/busybox", data=Path("/bin/busybox").read_bytes()),
+        Entry("start", data=script),
+    ]
+    write_archive(folder / "broken.tar", "broken:2", entries, {"Cmd": ["/start"]})
+    cluster.do("load", "--input", str(folder / "broken.tar"))
+
+
+def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
+    load_failing_image(cluster, tmp_path)
+    create(cluster, "web")
+    page.goto("/services/web")
+    dialog = page.get_by_role("dialog")
+
+    press(page, "Scale")
+    dialog.get_by_label("Replicas").fill("3")
+    expect(dialog).to_contain_text("1 task to start, 0 to stop.")
+    assert len(cluster.running("web")) == 2
+    press(page, "Do it")
+    expect(summary_of(page)).to_have_text("All 3 tasks are running.")
+
+    press(page, "New image")
+    dialog.get_by_label("Image").fill("broken:2")
+    expect(dialog.locator("ins")).to_contain_text("broken:2")
+    page.screenshot(path=tmp_path / "plan.png")
+    press(page, "Do it")
+    expect(summary_of(page)).to_contain_text(
+        re.compile(r"paused, because web\.\d failed on .*\(3\)")
+    )
+    expect(summary_of(page)).to_contain_text("The last line of its log is no database at <db>")
+    expect(page.locator(".rollout .failed").first).to_be_visible()
+    expect(page.locator(".logs .ansi-1").first).to_have_text("no database")
+    page.screenshot(path=tmp_path / "failing.png", full_page=True)
+
+    press(page, "Go back")
+    expect(dialog.locator("del")).to_contain_text("broken:2")
+    press(page, "Do it")
+    expect(summary_of(page)).to_contain_text("All 3 tasks are running.")
+    expect(page.locator(".history > li")).to_have_count(4)
+    authors = [row["CreatedBy"] for row in cluster.rows("history", "service", "web")]
+    assert {author.split()[0] for author in authors} == {"root"}
 
 
 @pytest.mark.parametrize("button", ["Restart", "Remove"])
@@ -104,6 +157,7 @@ def test_ended_containers_and_jobs_need_no_attention(page, cluster):
         "service", "create", "--name", "job", "--mode", "replicated-job", "swarm/demo", "true"
     )
     expect(summary_of(page)).to_contain_text("2 services of 2 have finished or stopped.")
+    expect(page.locator(".applications li")).to_contain_text(["Idle"])
     page.goto("/services/once")
     expect(summary_of(page)).to_contain_text(re.compile(r"This container isn't running: .*\(3\)"))
     cluster.do("rm", "once")
@@ -122,7 +176,16 @@ def test_pasted_compose_file_is_planned_then_deployed(page, cluster):
     expect(page.get_by_role("dialog")).to_contain_text("Create service shop_web")
     assert cluster.rows("service", "ls") == []
     press(page, "Do it")
-    expect(page.get_by_role("row", name="shop_web")).to_contain_text("1/1")
+    expect(summary_of(page)).to_have_text("Up. 1 task is running.")
+
+
+def test_release_that_was_rolled_back_is_not_green(page, cluster, tmp_path):
+    deploy_wiki(cluster, tmp_path)
+    page.goto("/stacks/wiki/edit")
+    edit_definition(page, "    hostname: first\n", "    command: [sh, -c, exit 1]\n")
+    expect(summary_of(page)).to_contain_text("Up. web was rolled back")
+    expect(page.locator(".history > li").first.locator(".badge.bad")).to_have_text("failed")
+    expect(page.get_by_role("row", name="wiki_web").locator(".badge.busy")).to_have_text("2/2")
 
 
 def test_service_can_be_found_and_scaled_by_keyboard(page, cluster):
@@ -160,7 +223,8 @@ def test_service_can_be_found_and_scaled_by_keyboard(page, cluster):
     expect(page.get_by_role("button", name="Scale")).to_be_focused()
 
 
-def test_axe_finds_nothing_serious_on_any_page(page, cluster, tmp_path):
+@pytest.mark.timeout(600)
+def test_every_page_is_accessible_and_fits_a_phone(page, cluster, tmp_path):
     # This downloads axe-core.
     subprocess.run([sys.executable, TOOLS / "vendor.py", "--install"], check=True)
     axe = (TOOLS / "node_modules" / "axe-core" / "axe.min.js").read_text()
@@ -168,6 +232,9 @@ def test_axe_finds_nothing_serious_on_any_page(page, cluster, tmp_path):
     cluster.do("service", "update", "--env-add", "COLOUR=blue", "web")
     create(cluster, "db", "--detach", "--constraint", "node.labels.disk==ssd", replicas=1)
     create(cluster, "mailer", "--detach", replicas=1, command=("sh", "-c", "echo no relay; exit 1"))
+    deploy_wiki(cluster, tmp_path)
+    create_user(cluster, "dora", "wiki")
+    cluster.do("service", "update", "--hostname", "second", "wiki_web")
     # Each page is checked once it shows this text, and after these buttons were pressed.
     views = {
         "cluster": ("/", "mailer.1 failed", ()),
@@ -182,6 +249,17 @@ def test_axe_finds_nothing_serious_on_any_page(page, cluster, tmp_path):
         "node": ("/nodes/worker-1", "Waiting tasks that can't run here", ()),
         "events": ("/events", "mailer.1", ()),
         "deploy": ("/deploy", "Show the plan", ()),
+        "stacks": ("/stacks", "web has a canary", ()),
+        "stack": ("/stacks/wiki", "wiki_pages", ()),
+        "promote": ("/stacks/wiki", "1 task to start", ("Promote",)),
+        "logs": ("/stacks/wiki/logs", "demo listens", ()),
+        "edit": ("/stacks/wiki/edit", "Show the plan", ()),
+        "volumes": ("/volumes", "wiki_pages", ()),
+        "images": ("/images", "swarm/demo", ()),
+        "networks": ("/networks", "wiki_default", ()),
+        "secrets": ("/secrets", "wiki_key", ()),
+        "users": ("/users", "deployer of wiki", ()),
+        "audit": ("/audit", "stack deploy", ()),
     }
     violations = []
     for name, (path, text, buttons) in views.items():
@@ -198,4 +276,9 @@ def test_axe_finds_nothing_serious_on_any_page(page, cluster, tmp_path):
                 if found["impact"] in ("serious", "critical")
             ]
             page.screenshot(path=tmp_path / f"{name}-{scheme}.png", full_page=not buttons)
+        page.set_viewport_size(PHONE)
+        until(lambda: not page.evaluate(FIND_CUT_OFF), saying=f"{name} fits a phone")
+        assert page.get_by_role("banner").bounding_box()["height"] < 60
+        page.screenshot(path=tmp_path / f"{name}-phone.png", full_page=not buttons)
+        page.set_viewport_size(WINDOW)
     assert violations == []

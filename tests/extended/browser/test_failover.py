@@ -12,6 +12,8 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.xdist_group("five-nodes")
 
+# The managers have one line while they are well, and otherwise a box each.
+LEADER = "#managers + .good, .managers .leader"
 # Counts the frames in which a task is drawn on its way between two nodes.
 COUNT_TRAVELLING = """() => {
   window.framesWithTravellers = 0;
@@ -41,8 +43,7 @@ def wait_until_leader_is_shown(page, cluster):
     """Ask the cluster for its leader each time, because a busy machine can cause an election."""
 
     def is_shown():
-        leaders = page.locator(".managers .leader").all_text_contents()
-        return len(leaders) == 1 and cluster.leader() in leaders[0]
+        return page.locator(LEADER, has_text=cluster.leader()).count() == 1
 
     until(is_shown, TIMEOUT_MS / 1000, "the page shows the leader")
 
@@ -65,7 +66,7 @@ def test_page_shows_new_leader_and_moved_tasks(
 
         five_nodes.do("local", "kill", leader)
         killed_at = time.monotonic()
-        page.locator(".managers .leader", has_not_text=leader).wait_for()
+        page.locator(LEADER, has_not_text=leader).wait_for()
         elected_s = time.monotonic() - killed_at
         page.locator(".problems", has_text=leader, has_not_text="web").wait_for()
         print(
@@ -84,6 +85,22 @@ def test_page_shows_new_leader_and_moved_tasks(
         five_nodes.do("local", "start", leader)
         expect(page.get_by_text("Your only service is running.")).to_be_visible()
         expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
+        expect(page.locator(".managers")).to_have_count(0)
+
+
+@pytest.mark.parametrize("mode", ["replicated", "global"])
+def test_service_of_a_dead_node_is_down_and_on_the_map(open_dashboard, five_nodes, mode):
+    words = ("--name=db", f"--mode={mode}", "--constraint=node.hostname==worker-2", "swarm/demo")
+    five_nodes.do("service", "create", *words)
+    with open_dashboard(five_nodes.environment()) as page:
+        page.get_by_text("The map as a table").click()
+        five_nodes.do("local", "kill", "worker-2")
+        expect(page.locator(".problems", has_text="went down")).to_be_visible()
+        expect(page.locator(".applications li").first).to_contain_text("dbDown")
+        expect(page.get_by_role("row", name="worker-2 down")).to_contain_text("db.")
+        five_nodes.do("local", "start", "worker-2")
+        expect(page.locator(".applications li").first).to_contain_text("dbUp")
+    five_nodes.do("service", "rm", "db")
 
 
 def test_page_leaves_frozen_manager_and_reports_lost_quorum(open_dashboard, five_nodes):

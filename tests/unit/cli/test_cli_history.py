@@ -6,7 +6,7 @@ import time
 import pytest
 
 from swarm import api
-from swarm.client.operations.history import find_differences
+from swarm.client.operations.history import describe_revision
 from swarm.client.operations.plans import diff_specs
 from swarm.model.acting import ACTS_FOR, describe_author
 from swarm.model.docker.service import service_spec_to_json
@@ -93,11 +93,11 @@ def test_history_shows_no_internal_details() -> None:
         made.task.force_update = int(digit)
         return made
 
-    first = deployed("1", "1")
-    found = [find_differences(first, other) for other in (deployed("2", "2"), deployed("1", "2"))]
-    assert [(one.old, one.new) for (one,) in found] == [
-        ("app:1", "app:2"),
-        ("app:1@111111111111", "app:1@222222222222"),
+    first = [api.ServiceRevision(spec=deployed("1", "1"))]
+    others = (api.ServiceRevision(spec=deployed(tag, "2")) for tag in "21")
+    assert [describe_revision(other, first) for other in others] == [
+        "~ Image: app:1 -> app:2",
+        "~ Image: app:1@111111111111 -> app:1@222222222222",
     ]
 
 

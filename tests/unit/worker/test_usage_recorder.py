@@ -10,7 +10,7 @@ from swarm import api
 from swarm.worker.runtime.port import RuntimeFailed, Stats
 from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.usage import UsageRecorder
-from swarm.worker.volumes.sizes import WALK_INTERVAL_MIN_S, WALK_TIMEOUT_S, VolumeSizes
+from swarm.worker.volumes.sizes import FIRST_INTERVAL_S, WALK_TIMEOUT_S, VolumeSizes
 
 FILE_BYTES = 1 << 16
 
@@ -33,7 +33,8 @@ class Folders(Volumes):
 
 
 @pytest.fixture
-def volumes(tmp_path):
+def volumes(tmp_path, monkeypatch):
+    monkeypatch.setattr("swarm.worker.volumes.sizes._WAIT_S", None)
     folders = Folders(tmp_path)
     folders.add_file("data", "first")
     return folders
@@ -76,7 +77,7 @@ async def test_volume_is_measured_again_only_after_a_while(volumes):
     await sizes.measure(["data"])
     volumes.add_file("data", "second")
     assert await sizes.measure(["data"]) == {"data": FILE_BYTES}
-    now_s += WALK_INTERVAL_MIN_S
+    now_s += FIRST_INTERVAL_S
     assert await sizes.measure(["data"]) == {"data": 2 * FILE_BYTES}
 
 

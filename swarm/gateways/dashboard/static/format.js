@@ -15,7 +15,7 @@ export const compareText = collator.compare;
 
 export const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
 
-export const cpus = (nanoCpus) => String(Math.round(nanoCpus / 1e7) / 100);
+export const cores = (value) => String(Number(value.toFixed(value < 1 ? 2 : 1)));
 
 export function bytes(size) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(1, size)) / 10));
@@ -31,6 +31,19 @@ export function duration(ms) {
 export const ago = (at) => (now() - at < 1000 ? "just now" : `${duration(now() - at)} ago`);
 
 export const timeOfDay = (at) => new Date(at).toTimeString().slice(0, 8);
+
+/** Return the day in the browser's time zone, such as "2027-03-26". */
+export const date = (at) => new Date(at).toLocaleDateString("sv");
+
+export const dateAndTime = (at) => `${date(at)} ${timeOfDay(at)}`;
+
+/** Return a text such as "a, b and c", or "a, b and 3 more" if there are more than `most` words. */
+export function listWords(words, most) {
+  const shown = words.length > most ? [...words.slice(0, most), `${words.length - most} more`] : words;
+  return new Intl.ListFormat("en-GB").format(shown);
+}
+
+export const removeDigests = (text) => text.replaceAll(/@sha256:[0-9a-f]+/g, "");
 
 /** Return labels or attributes as sorted text, such as "disk=ssd, zone=a". */
 export const pairs = (values) =>

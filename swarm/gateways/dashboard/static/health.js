@@ -20,24 +20,28 @@ import {
 /**
  * @typedef {import("./store.js").Task} Task
  * @typedef {import("./store.js").Service} Service
- * @typedef {"bad" | "busy" | "good"} Level
+ * @typedef {"bad" | "busy" | "good" | "ended"} Level
  * @typedef {{level: Level, text: string}} Health
  * @typedef {{key: string, current: Task, tasks: Task[], failure?: Task}} Slot Newest task first.
- * @typedef {Health & {running: number, desired: number, slots: Slot[], failure?: Task}} ServiceHealth
+ * @typedef {Health & {running: number, desired: number, shouldRun: boolean, slots: Slot[], failure?: Task,
+ *   remark?: string}} ServiceHealth
  */
 
 /** Sorting by these numbers puts problems first. */
-export const RANK = { bad: 0, busy: 1, good: 2 };
+export const RANK = { bad: 0, busy: 1, good: 2, ended: 3 };
 // A task that runs between crashes counts as failing until it has run for this long.
 const STEADY_MS = 10_000;
 // Managers report once a second, so an older report no longer says who is up.
 const REPORT_AGE_MAX_MS = 3000;
 const DAY_MS = 86_400_000;
+// The rows tell of these kinds of problems sooner, and a drill's finding says nothing about the present.
+const OWN_JUDGEMENT = /^(tasks|canary|drill):/;
+const WORD_BY_CONDITION = { disk: "disk full", memory: "low memory", clock: "wrong clock" };
 
 /** @type {Map<string, ServiceHealth>} */
 const healthByService = new Map();
 subscribe((change) => {
-  if (change.hasNewNodes) healthByService.clear();
+  if (change.hasNewNodes || change.hasNewProblems) healthByService.clear();
   for (const id of change.serviceIds) healthByService.delete(id);
 });
 
@@ -57,23 +61,38 @@ function examineService(service) {
     .flatMap((slot) => slot.tasks)
     .filter((task) => isDesired(task) && !isTerminal(task) && !(task.nodeId && isDown(task.nodeId)));
   const replicas = service.scaledReplicas || spec.replicas;
+  const isStranded = slots.some(
+    ({ current }) => isDesired(current) && current.nodeId && isDown(current.nodeId),
+  );
+  const hasEnded =
+    !wanted.length &&
+    !isStranded &&
+    (spec.isContainer || slots.some((slot) => slot.current.state === "complete"));
+  const desired = spec.mode.startsWith("global") || service.isIdle ? wanted.length : replicas;
   const counts = {
     running: wanted.filter(isRunning).length,
-    desired: spec.mode.startsWith("global") || service.isIdle ? wanted.length : replicas,
+    desired,
+    shouldRun: (desired > 0 || isStranded) && !hasEnded && !spec.mode.endsWith("job"),
     slots,
     failure: slots.find((slot) => slot.failure)?.failure,
   };
   // A container from `swarmctl run` that has ended needs no attention. Stopping it counts as a failure.
-  if (spec.isContainer && !wanted.length && !service.isHeld && !service.quarantine) {
+  if (spec.isContainer && hasEnded && !service.isHeld && !service.quarantine) {
     const error = slots[0]?.current.error;
     return {
       ...counts,
-      level: "good",
+      level: "ended",
       text: sentence(`This container isn't running${error ? `: ${error}` : ""}`),
     };
   }
   const [level, text] =
-    findProblem(service, counts.failure, wanted) ?? describeProgress(service, counts, wanted);
+    findProblem(service, counts.failure, wanted) ??
+    (isStranded && !wanted.length ? ["bad", "No task runs, because its node is down."] : null) ??
+    describeProgress(service, counts, wanted);
+  // The managers know of more problems, such as a release that was rolled back or a missing backup.
+  const known = cluster.problems?.find((one) => one.subjectId === service.id && !OWN_JUDGEMENT.test(one.id));
+  if (known && RANK[level] >= RANK.good)
+    return { ...counts, level: known.isWarning ? "busy" : "bad", text, remark: known.text };
   return { ...counts, level, text };
 }
 
@@ -146,7 +165,7 @@ function describeProgress(
   /** @type {Task[]} */ wanted,
 ) {
   if (service.isHeld) return ["busy", "This service waits for the services that it depends on."];
-  if (service.canary) return ["busy", service.canary];
+  if (service.canary) return ["busy", "An update waits at its canary."];
   if (service.schedule) return [service.isIdle ? "good" : "busy", service.schedule];
   if (service.updateState === "updating" || service.updateState === "rollback_started") {
     const done = wanted.filter((task) => isRunning(task) && task.revision === service.taskRevision).length;
@@ -164,10 +183,27 @@ function describeProgress(
     const ended = complete ? ` ${count(complete, "task")} completed.` : "";
     return [level, `${running} of ${count(desired, "task")} ${verb} running.${ended}`];
   }
-  if (!desired) return ["good", "This service has no tasks."];
+  if (!desired) return ["ended", "This service has no tasks."];
   const undone = service.updateState === "rollback_completed" ? " The last update was rolled back." : "";
   const level = service.needsMoreReplicas ? "busy" : "good";
   return [level, `${desired === 1 ? "Its only task is" : `All ${desired} tasks are`} running.${undone}`];
+}
+
+/** Return a node's state in a word or two, such as "ready" or "disk full". */
+export function describeNode(/** @type {import("./store.js").Node} */ node) {
+  const [condition] = node.conditionKinds;
+  if (node.state !== "ready") return node.state;
+  if (condition) return WORD_BY_CONDITION[condition] ?? `${condition} fault`;
+  return node.availability === "active" ? "ready" : node.availability;
+}
+
+/** Return the colour and the word for a task's state. @returns {[Level, string]} */
+export function stateOfTask(/** @type {Task} */ task) {
+  if (isTerminal(task)) return [hasFailed(task) ? "bad" : "ended", task.state];
+  if (task.nodeId && isDown(task.nodeId)) return [isDesired(task) ? "bad" : "ended", "node down"];
+  if (!isDesired(task)) return ["ended", "stopping"];
+  if (task.state === "running") return ["good", task.state];
+  return task.failures ? ["bad", "restarting"] : ["busy", task.state];
 }
 
 /** @param {import("./store.js").Node} node @returns {Health} */
@@ -195,7 +231,7 @@ export function healthOfNode(node) {
   return { level: "good", text: `This node is ready, and has ${tasks}.` };
 }
 
-/** Say how many more managers the cluster can lose. @returns {Health} */
+/** Say how many managers are up, and whether the cluster can be changed. @returns {Health} */
 export function healthOfManagers() {
   const voters = cluster.report?.managers.filter((manager) => manager.isVoter) ?? [];
   const up = voters.filter((manager) => manager.isReachable).length;
@@ -215,9 +251,7 @@ export function healthOfManagers() {
     return { level: "bad", text: `The last report from a manager is ${duration(silentMs)} old.` };
   if (!cluster.report.leader) return { level: "bad", text: `${counted} They are electing a leader.` };
   const level = up < voters.length ? "busy" : "good";
-  if (spare > 0) return { level, text: `${counted} The cluster survives the loss of ${spare}.` };
-  return {
-    level,
-    text: `${counted} If you lose ${up === 1 ? "it" : "another one"}, the cluster can't be changed.`,
-  };
+  if (spare > 0 || up === voters.length)
+    return { level, text: up > 1 ? `${counted} ${nameOfNode(cluster.report.leader)} leads.` : counted };
+  return { level, text: `${counted} If you lose another one, the cluster can't be changed.` };
 }

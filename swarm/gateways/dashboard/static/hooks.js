@@ -3,7 +3,7 @@
 import htm from "htm";
 import { h } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { open } from "./socket.js";
+import { ask, open } from "./socket.js";
 import { cluster, subscribe } from "./store.js";
 
 /** Turns a template into elements. Values are always inserted as text, never as HTML. */
@@ -12,6 +12,9 @@ export const html = htm.bind(h);
 // Text that changes more often than this can't be read anyway.
 const RENDER_MS = 200;
 const RETRY_MS = 2000;
+const POLL_MS = 3000;
+// Older rows of a stream are dropped, so that the page can stay open for days.
+const ROWS_KEPT = 5000;
 
 /** Render the component again after the cluster has changed, and each second during an outage. */
 export function useCluster() {
@@ -76,6 +79,44 @@ export function useAnswer(method, request, version = null) {
   const [answer, setAnswer] = useState({ key, result: undefined });
   useStream(method, request, (result) => setAnswer({ key, result }), undefined, version);
   return answer.key === key ? answer.result : undefined;
+}
+
+/**
+ * Return the latest answer of a method whose objects the feed doesn't have, and ask again regularly.
+ * @param {string} method
+ * @returns {{answer?: any, error?: string}}
+ */
+export function useList(method) {
+  const [result, setResult] = useState({});
+  useEffect(() => {
+    let timer;
+    let isWanted = cluster.isConnected;
+    const refresh = async () => {
+      try {
+        if (!document.hidden) setResult({ answer: await ask(method, {}) });
+      } catch (/** @type {any} */ failure) {
+        setResult((old) => ({ ...old, error: failure.message }));
+        isWanted &&= !failure.isRefused;
+      }
+      if (isWanted) timer = setTimeout(refresh, POLL_MS);
+    };
+    if (isWanted) refresh();
+    return () => ((isWanted = false), clearTimeout(timer));
+  }, [method, cluster.isConnected]);
+  return result;
+}
+
+/**
+ * Return the rows of a stream, newest first, and its error.
+ * @returns {[any[], string]}
+ */
+export function useRows(method, request, toRows) {
+  // New rows needn't trigger a render, because the whole page is rendered once a second.
+  const rows = useRef(/** @type {any[]} */ ([]));
+  const addRows = (batch) =>
+    (rows.current = [...toRows(batch).reverse(), ...rows.current].slice(0, ROWS_KEPT));
+  const error = useStream(method, request, addRows, () => (rows.current = []));
+  return [rows.current, error];
 }
 
 /** Go to another page of the dashboard. */

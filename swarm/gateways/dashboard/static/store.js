@@ -1,23 +1,30 @@
 // The page's copy of the cluster. swarm/gateways/dashboard/rows.py makes the rows. Times are Unix milliseconds.
 
+import { compareText } from "./format.js";
 import { connect, open } from "./socket.js";
 
 /**
  * @typedef {{id: string, name: string, role: string, state: string, availability: string,
  *   address: string, runtime: string, nanoCpus: number, memoryBytes: number,
  *   labels: Record<string, string>, changedAt: number, quarantine: string, conditions: string[],
- *   isBlocked: boolean}} Node
+ *   conditionKinds: string[], isBlocked: boolean}} Node
+ * @typedef {{published: string, target: string, protocol: string, hostIp: string, isHostMode: boolean}} Port
+ * @typedef {{number: number, state: string, startedAt: number, endedAt: number, reason: string}} Run
+ * @typedef {{expression: string, timezone: string, nextAt: number, runs: Run[]}} Job
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
  *   scaledReplicas: number, autoscaling: string, needsMoreReplicas: boolean,
- *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
- *   isIdle: boolean, schedule: string, scheduleProblem: string,
- *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number,
- *   hue: number}} Service
+ *   previousRevision: number, ports: Port[], pending: string, isHeld: boolean, quarantine: string,
+ *   isIdle: boolean, schedule: string, scheduleProblem: string, job: Job | null, hasCanary: boolean,
+ *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number}} Service
  * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, writesData: boolean, replicas: number,
+ *   digest: string, urls: string[], uses: string[], awaits: string[], backupTarget: string,
  *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,
  *   state: string, desiredState: string, createdAt: number, runningAt: number, changedAt: number,
- *   error: string, failures: number, failingSince: number}} Task
+ *   error: string, failures: number, failingSince: number, run: number, volumes: string[]}} Task
+ * @typedef {{id: string, name: string, subnet: string, options: string[]}} Network
+ * @typedef {{id: string, name: string, stack: string, createdAt: number, author: string, isOfCertificates: boolean,
+ *   certificate: {domain: string, validUntil: number, remark: string} | null}} SecretOrConfig
  * @typedef {{id: string, name: string, isVoter: boolean, isReachable: boolean, role: string,
  *   term: number, commitIndex: number, appliedIndex: number, logBytes: number,
  *   silentMs: number}} Manager
@@ -26,18 +33,20 @@ import { connect, open } from "./socket.js";
  * @typedef {{serviceId: string, text: string, staysDown: boolean, isAccepted: boolean}} Finding
  * @typedef {{startedAt: number, lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
  * @typedef {{name: string, role: string, stacks: string[], hasAudit: boolean}} User
- * @typedef {{hasNewNodes: boolean, nodeIds: Set<string>, serviceIds: Set<string>,
+ * @typedef {{hasNewNodes: boolean, hasNewProblems: boolean, nodeIds: Set<string>, serviceIds: Set<string>,
  *   moves: {task: Task, fromNodeId: string}[]}} Change
  */
 
 const TERMINAL_STATES = new Set(["complete", "shutdown", "failed", "rejected", "remove", "orphaned"]);
-// Steps of the golden angle keep any number of hues far apart.
-const FIRST_HUE = 258,
-  HUE_STEP = 137.5;
 /** @type {Spec} */
 const NO_SPEC = {
   stack: "",
   image: "",
+  digest: "",
+  urls: [],
+  uses: [],
+  awaits: [],
+  backupTarget: "",
   mode: "",
   isContainer: false,
   writesData: false,
@@ -52,6 +61,9 @@ export const cluster = {
   /** @type {Map<string, Node>} */ nodes: new Map(),
   /** @type {Map<string, Service>} */ services: new Map(),
   /** @type {Map<string, Task>} */ tasks: new Map(),
+  /** @type {Map<string, Network>} */ networks: new Map(),
+  /** @type {Map<string, SecretOrConfig>} */ secrets: new Map(),
+  /** @type {Map<string, SecretOrConfig>} */ configs: new Map(),
   /** @type {Report | null} */ report: null,
   /** @type {Problem[] | null} */ problems: null,
   /** @type {Drill | null} */ drill: null,
@@ -74,7 +86,6 @@ const liveTasksByNode = new Map();
 const nodeByName = new Map();
 /** @type {Set<(change: Change) => void>} */
 const listeners = new Set();
-let servicesSeen = 0;
 let clockOffsetMs = 0;
 
 /** Connect to the server and keep `cluster` up to date. */
@@ -123,6 +134,28 @@ export const specOfService = (service) => specOf(service.id, service.revision);
 
 export const specOf = (serviceId, revision) => specByRevision.get(`${serviceId}.${revision}`) ?? NO_SPEC;
 
+/** Return the stored revisions of all services. */
+export const listRevisions = () =>
+  [...specByRevision].map(([id, spec]) => ({
+    serviceId: id.split(".")[0],
+    revision: Number(id.split(".")[1]),
+    spec,
+  }));
+
+export const servicesOfStack = (stack) =>
+  [...cluster.services.values()].filter((service) => specOfService(service).stack === stack);
+
+/** Return networks, secrets or configs by name, each with the services that use it as `users`. */
+export function listWithUsers(objects) {
+  const uses = [...cluster.services.values()].flatMap((service) =>
+    [...new Set(specOfService(service).uses)].map((id) => ({ id, service })),
+  );
+  const usesById = Map.groupBy(uses, (use) => use.id);
+  return [...objects.values()]
+    .map((one) => ({ ...one, users: (usesById.get(one.id) ?? []).map((use) => use.service) }))
+    .sort((a, b) => compareText(a.name, b.name));
+}
+
 /** Return the CPUs and memory that the tasks on a node have reserved. */
 export function reservedOn(nodeId) {
   const reserved = { nanoCpus: 0, memoryBytes: 0 };
@@ -138,13 +171,17 @@ export function reservedOn(nodeId) {
 export const isAdmin = () => cluster.user.role === "admin";
 export const canDeploy = () => isAdmin() || cluster.user.role === "deployer";
 export const canChange = (serviceId) => canDeploy() && isOwn(serviceId);
+export const canChangeStack = (stack) => canDeploy() && isOwnStack(stack);
+export const isOwnStack = (stack) =>
+  isAdmin() ||
+  cluster.user.stacks.some((own) =>
+    own.endsWith("*") ? stack?.startsWith(own.slice(0, -1)) : stack === own,
+  );
 
 /** Return true if the person may see a service's errors, logs and history. */
 export function isOwn(serviceId) {
   const service = cluster.services.get(serviceId);
-  const stack = service && (specOfService(service).stack || service.name.match(/^([^_]+)_/)?.[1]);
-  const covers = (own) => (own.endsWith("*") ? stack?.startsWith(own.slice(0, -1)) : stack === own);
-  return isAdmin() || cluster.user.stacks.some(covers);
+  return isOwnStack(service && (specOfService(service).stack || service.name.match(/^([^_]+)_/)?.[1]));
 }
 
 export const findService = (name) => [...cluster.services.values()].find((s) => s.name === name);
@@ -152,6 +189,14 @@ export const findNode = (reference) => cluster.nodes.get(reference) ?? nodeByNam
 
 /** @param {Service} service */
 export const pathOfService = (service) => `/services/${encodeURIComponent(service.name)}`;
+
+export const pathOfStack = (stack) => `/stacks/${encodeURIComponent(stack)}`;
+
+/** Return a service's name without its stack, so that "shop_web" becomes "web". */
+export function shortName(/** @type {Service} */ service) {
+  const prefix = `${specOfService(service).stack}_`;
+  return service.name.startsWith(prefix) ? service.name.slice(prefix.length) : service.name;
+}
 
 /** Return the address of a node's page. If two nodes have the same name, one of them uses its id. */
 export const pathOfNode = (/** @type {Node} */ node) =>
@@ -168,10 +213,18 @@ export const isTerminal = (/** @type {Task} */ task) => TERMINAL_STATES.has(task
 export const isDesired = (/** @type {Task} */ task) => !TERMINAL_STATES.has(task.desiredState);
 export const isRunning = (/** @type {Task} */ task) => task.state === "running" && !isDown(task.nodeId);
 export const hasFailed = (/** @type {Task} */ task) => task.state === "failed" || task.state === "rejected";
+export const isOfDrill = (/** @type {Problem} */ problem) => problem.id.startsWith("drill:");
 
 function applyMessage({ isComplete, tables }) {
+  const { user, managers, problem, problems, drill } = tables.cluster ?? {};
   /** @type {Change} */
-  const change = { hasNewNodes: false, nodeIds: new Set(), serviceIds: new Set(), moves: [] };
+  const change = {
+    hasNewNodes: false,
+    hasNewProblems: Boolean(problems),
+    nodeIds: new Set(),
+    serviceIds: new Set(),
+    moves: [],
+  };
   const apply = (known, rows = {}, put) => {
     if (isComplete) for (const id of known.keys()) rows[id] ??= null;
     for (const [id, row] of Object.entries(rows)) put(id, row, change);
@@ -180,7 +233,10 @@ function applyMessage({ isComplete, tables }) {
   apply(specByRevision, tables.service_revision, putSpec);
   apply(cluster.services, tables.service, putService);
   apply(cluster.tasks, tables.task, isComplete ? putTask : putAndFollowTask);
-  const { user, managers, problem, problems, drill } = tables.cluster ?? {};
+  for (const table of ["network", "secret", "config"]) {
+    const known = cluster[`${table}s`];
+    apply(known, tables[table], (id, row) => (row ? known.set(id, { ...row, id }) : known.delete(id)));
+  }
   cluster.user = user ?? cluster.user;
   cluster.problems = problems ?? cluster.problems;
   cluster.drill = drill ?? cluster.drill;
@@ -216,8 +272,7 @@ function putSpec(id, row, change) {
 
 /** @param {Change} change */
 function putService(id, row, change) {
-  const hue = cluster.services.get(id)?.hue ?? (FIRST_HUE + HUE_STEP * servicesSeen++) % 360;
-  if (row) cluster.services.set(id, { ...row, id, hue });
+  if (row) cluster.services.set(id, { ...row, id });
   else cluster.services.delete(id);
   change.serviceIds.add(id);
 }
@@ -245,6 +300,8 @@ function putTask(id, row, change) {
     error,
     failures,
     failingSince,
+    run,
+    ...volumes
   ] = row;
   const task = {
     id,
@@ -260,6 +317,8 @@ function putTask(id, row, change) {
     error,
     failures,
     failingSince,
+    run,
+    volumes,
   };
   cluster.tasks.set(id, task);
   addTo(tasksByService, serviceId, task);

@@ -1,8 +1,11 @@
-// Deploys a Compose file that the user pastes or drops, as one change.
+// Deploys a Compose file as one change. The user pastes the file, or edits what a stack runs now.
 
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { html, navigate } from "../hooks.js";
+import { Notices } from "../parts/basics.js";
 import { PlanDialog } from "../parts/plan.js";
+import { ask } from "../socket.js";
+import { pathOfStack } from "../store.js";
 
 // The server closes the connection if a message is much larger than this.
 const FILE_LENGTH_MAX = 300_000;
@@ -15,8 +18,41 @@ const EXAMPLE = `services:
 
 export function DeployPage() {
   const [name, setName] = useState("");
-  const [text, setText] = useState("");
   const [prune, setPrune] = useState(false);
+  return html`
+    <h1>Deploy a Compose file</h1>
+    <${Editor} label="Paste the file, or drop it here" change=${{ kind: "deploy", name, prune }}>
+      <label class="field">Name of the stack
+        <input required spellcheck=${false} placeholder="shop" value=${name} onInput=${(event) => setName(event.target.value)} />
+      </label>
+      <label class="choice"><input type="checkbox" checked=${prune} onChange=${() => setPrune(!prune)} /> Remove the stack's services that aren't in this file</label>
+    <//>
+  `;
+}
+
+export function EditStackPage({ name }) {
+  // The definition is loaded only once, because a second answer would replace the user's edits.
+  const [{ text, error }, setLoaded] = useState(/** @type {{text?: string, error?: string}} */ ({}));
+  useEffect(
+    () =>
+      void ask("Definition", { stack: name }).then(setLoaded, ({ message }) => setLoaded({ error: message })),
+    [],
+  );
+  return html`
+    <h1>Edit <a href=${pathOfStack(name)}>${name}</a></h1>
+    <${Notices} texts=${[error]} />
+    ${
+      text &&
+      html`<${Editor} label="Definition" initial=${text} change=${{ kind: "edit", name, loadedText: text }}>
+        <p>This is what runs now, written as a Compose file. Only your edits are deployed. Images keep their digests, and
+          settings that aren't shown stay as they are. Make the same edits in your own file, or its next deployment undoes them.</p>
+      <//>`
+    }
+  `;
+}
+
+function Editor({ label, initial = "", change, children }) {
+  const [text, setText] = useState(initial);
   const [isPlanning, setPlanning] = useState(false);
   const isTooLong = text.length > FILE_LENGTH_MAX;
   const readDropped = async (event) => {
@@ -24,23 +60,19 @@ export function DeployPage() {
     setText(await (event.dataTransfer.files[0]?.text() ?? event.dataTransfer.getData("text")));
   };
   return html`
-    <h1>Deploy a Compose file</h1>
     <form class="deploy" onSubmit=${(event) => (event.preventDefault(), setPlanning(true))}>
-      <label class="field">Name of the stack
-        <input required spellcheck=${false} placeholder="shop" value=${name} onInput=${(event) => setName(event.target.value)} />
-      </label>
-      <label class="field">Paste the file, or drop it here
-        <textarea required spellcheck=${false} rows="20" placeholder=${EXAMPLE} value=${text} onInput=${(event) => setText(event.target.value)}
-          onDragOver=${(event) => event.preventDefault()} onDrop=${readDropped}></textarea>
+      ${children}
+      <label class="field">${label}
+        <textarea required spellcheck=${false} autocapitalize="off" rows="24" placeholder=${EXAMPLE} value=${text}
+          onInput=${(event) => setText(event.target.value)} onDragOver=${(event) => event.preventDefault()} onDrop=${readDropped}></textarea>
       </label>
       ${isTooLong && html`<p class="notice bad">This file is too large for the dashboard. Use <code>swarmctl stack deploy</code>.</p>`}
-      <label class="choice"><input type="checkbox" checked=${prune} onChange=${() => setPrune(!prune)} /> Remove the stack's services that aren't in this file</label>
       <button class="primary" disabled=${isTooLong}>Show the plan</button>
     </form>
     ${
       isPlanning &&
-      html`<${PlanDialog} title="Deploy ${name}" change=${{ kind: "deploy", name, text, prune }}
-      onClose=${() => setPlanning(false)} onDone=${() => navigate("/services")} />`
+      html`<${PlanDialog} title="Deploy ${change.name}" change=${{ ...change, text }}
+      onClose=${() => setPlanning(false)} onDone=${() => navigate(pathOfStack(change.name))} />`
     }
   `;
 }

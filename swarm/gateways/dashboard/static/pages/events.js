@@ -1,15 +1,13 @@
-// What has happened during the last hour, and who has done what. New rows appear at the top.
+// What has happened during the last hour. New rows appear at the top.
 
-import { useRef, useState } from "preact/hooks";
-import { compareText, matches, pairs, timeOfDay } from "../format.js";
-import { html, useStream } from "../hooks.js";
-import { Badge, Filter } from "../parts/basics.js";
-import { Table } from "../parts/table.js";
+import { useState } from "preact/hooks";
+import { compareText, pairs, timeOfDay } from "../format.js";
+import { html, useRows } from "../hooks.js";
+import { Badge } from "../parts/basics.js";
+import { TablePage } from "../parts/table.js";
 import { cluster, now } from "../store.js";
 
 const PAST_MS = 3_600_000;
-// Older events are dropped, so that the page can stay open for days.
-const EVENTS_KEPT = 5000;
 const LEVEL_BY_ACTION = { running: "good", failed: "bad", rejected: "bad", orphaned: "bad" };
 
 const COLUMNS = [
@@ -26,78 +24,21 @@ const COLUMNS = [
   { title: "Details", value: (event) => event.details },
 ];
 
-const AUDIT_COLUMNS = [
-  COLUMNS[0],
-  { title: "User", width: "13%", value: (record) => record.User },
-  { title: "From", width: "12%", value: (record) => record.From },
-  { title: "Action", width: "13%", value: (record) => record.Action },
-  {
-    title: "Result",
-    width: "11%",
-    value: (record) => record.Result,
-    cell: ({ Result, Count }) =>
-      html`<${Badge} level=${Result === "ok" ? "good" : "bad"}>${Result}${Count > 1 && ` ×${Count}`}<//>`,
-  },
-  { title: "Details", value: (record) => record.Details },
-];
-
 export function EventsPage() {
   const query = new URLSearchParams(location.search);
   const [service, setService] = useState(query.get("service") ?? "");
   const [node, setNode] = useState(query.get("node") ?? "");
-  const [search, setSearch] = useState("");
   const [sinceNs] = useState(`${Math.round(now() - PAST_MS)}000000`);
   const [events, error] = useRows("Events", { sinceNs }, (batch) => (batch.events ?? []).map(toRow));
   const rows = events.filter(
-    (event) =>
-      (!service || event.service === service) &&
-      (!node || event.node === node) &&
-      (!search || matches(Object.values(event).join(" "), search)),
+    (event) => (!service || event.service === service) && (!node || event.node === node),
   );
   return html`
-    <div class="heading">
-      <h1>Events</h1>
+    <${TablePage} label="Events" columns=${COLUMNS} rows=${rows} notices=${[error]} empty="There are no such events in the last hour.">
       <${Choice} noun="services" objects=${cluster.services} value=${service} onChange=${setService} />
       <${Choice} noun="nodes" objects=${cluster.nodes} value=${node} onChange=${setNode} />
-      <${Filter} label="Search the events" value=${search} onInput=${setSearch} />
-    </div>
-    ${error && html`<p class="notice">${error}</p>`}
-    <${Table} label="Events" columns=${COLUMNS} rows=${rows} empty="There are no such events in the last hour." />
-    ${cluster.user.hasAudit && html`<${AuditLog} sinceNs=${sinceNs} words=${[service, node, search]} />`}
+    <//>
   `;
-}
-
-/** The audit records that contain all of `words`. */
-function AuditLog({ sinceNs, words }) {
-  const [records, error] = useRows("Audit", { sinceNs }, (batch) =>
-    batch.records.map((record) => ({ ...record, id: record.Number, at: Date.parse(record.Time) })),
-  );
-  const rows = records.filter((record) => {
-    const text = AUDIT_COLUMNS.slice(1)
-      .map((column) => column.value(record))
-      .join(" ");
-    return words.every((word) => !word || matches(text, word));
-  });
-  return html`
-    <section>
-      <h2>Audit log</h2>
-      ${error && html`<p class="notice">${error}</p>`}
-      <${Table} label="Audit log" columns=${AUDIT_COLUMNS} rows=${rows} empty="There are no such records in the last hour." />
-    </section>
-  `;
-}
-
-/**
- * Return the rows of a stream, newest first, and its error.
- * @returns {[any[], string]}
- */
-function useRows(method, request, toRows) {
-  // New rows needn't trigger a render, because the whole page is rendered once a second.
-  const rows = useRef(/** @type {any[]} */ ([]));
-  const addRows = (batch) =>
-    (rows.current = [...toRows(batch).reverse(), ...rows.current].slice(0, EVENTS_KEPT));
-  const error = useStream(method, request, addRows, () => (rows.current = []));
-  return [rows.current, error];
 }
 
 function Choice({ noun, objects, value, onChange }) {

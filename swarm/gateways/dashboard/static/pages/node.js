@@ -1,18 +1,23 @@
 // One node: its state, resources and tasks, and the waiting tasks that it can't run.
 
 import { useState } from "preact/hooks";
-import { ago, bytes, compareText, count, cpus, pairs } from "../format.js";
+import { ago, bytes, compareText, cores, count, pairs } from "../format.js";
 import { healthOfNode } from "../health.js";
 import { html, useAnswer, useStream } from "../hooks.js";
 import { Facts, MoreLinks, NotFound, ServiceLink, Summary, TaskState } from "../parts/basics.js";
 import { NodeDrill } from "../parts/drill.js";
 import { PlanDialog } from "../parts/plan.js";
 import { Table } from "../parts/table.js";
+import { UsageCharts } from "../parts/usage.js";
 import { cluster, findNode, isAdmin, isRunning, nameOfTask, reservedOn, tasksOfNode } from "../store.js";
 
-/** @typedef {{nanoCpus: number, memoryBytes: number}} Resources */
-
 const VERB_BY_AVAILABILITY = { drain: "Drain", pause: "Pause", active: "Activate" };
+// The keys are what swarm/gateways/dashboard/changes.py expects as `data`.
+const DATA_CHOICES = {
+  keep: "Let them keep running on this node.",
+  stop: "Stop them until the node is back (--stop-stateful).",
+  move: "Move them with their volumes (--move-volumes).",
+};
 
 const COLUMNS = [
   {
@@ -26,12 +31,12 @@ const COLUMNS = [
   { title: "State", value: (task) => task.state, cell: (task) => html`<${TaskState} task=${task} />` },
   { title: "Changed", value: (task) => -task.changedAt, cell: (task) => ago(task.changedAt) },
   {
-    title: "Used CPUs",
+    title: "CPUs",
     value: (task) => task.usage?.nanoCpus ?? 0,
-    cell: ({ usage }) => usage && cpus(usage.nanoCpus),
+    cell: ({ usage }) => usage && cores(usage.nanoCpus / 1e9),
   },
   {
-    title: "Used memory",
+    title: "Memory",
     value: (task) => task.usage?.memoryBytes ?? 0,
     cell: ({ usage }) => usage && bytes(usage.memoryBytes),
   },
@@ -41,7 +46,7 @@ export function NodePage({ name }) {
   const [availability, setAvailability] = useState("");
   const node = findNode(name);
   const tasks = node ? tasksOfNode(node.id) : [];
-  const usageByTask = useUsage(
+  const usageByTask = useTaskUsage(
     node?.id,
     tasks
       .filter(isRunning)
@@ -51,7 +56,6 @@ export function NodePage({ name }) {
   if (!node) return html`<${NotFound} name=${name} />`;
 
   const rows = tasks.map((task) => ({ ...task, usage: usageByTask.get(task.id) }));
-  const used = (resource) => rows.reduce((sum, row) => sum + (row.usage?.[resource] ?? 0), 0);
   const reserved = reservedOn(node.id);
   return html`
     <div class="heading">
@@ -70,15 +74,14 @@ export function NodePage({ name }) {
       ["Role", node.id === cluster.report?.leader ? "manager, leader" : node.role],
       ["Address", node.address],
       ["Runtime", node.runtime],
+      ["Reserved CPUs", `${cores(reserved.nanoCpus / 1e9)} of ${cores(node.nanoCpus / 1e9)}`],
+      ["Reserved memory", `${bytes(reserved.memoryBytes)} of ${bytes(node.memoryBytes)}`],
       ["Labels", pairs(node.labels)],
       ["ID", node.id],
     ]} />
     <section>
-      <h2>Resources</h2>
-      <div class="columns">
-        <${Meters} title="CPUs" format=${cpus} total=${node.nanoCpus} reserved=${reserved.nanoCpus} used=${used("nanoCpus")} />
-        <${Meters} title="Memory" format=${bytes} total=${node.memoryBytes} reserved=${reserved.memoryBytes} used=${used("memoryBytes")} />
-      </div>
+      <h2>Usage</h2>
+      <${UsageCharts} node=${node.id} />
     </section>
     <section>
       <h2>Tasks</h2>
@@ -91,7 +94,7 @@ export function NodePage({ name }) {
 }
 
 /** Return what each task uses right now, by task id. The CPU load needs two measurements. */
-function useUsage(nodeId, taskIds) {
+function useTaskUsage(nodeId, taskIds) {
   const [usageByTask, setUsage] = useState(new Map());
   const compare = (old, now) => ({
     measured: now,
@@ -112,18 +115,6 @@ function useUsage(nodeId, taskIds) {
   );
   return usageByTask;
 }
-
-const Meters = ({ title, format, total, reserved, used }) => html`
-  <div class="meters">
-    <h3>${title}</h3>
-    ${Object.entries({ Reserved: reserved, "Used by tasks": used }).map(
-      ([label, value]) => html`
-      <span>${label}</span>
-      <span class="meter"><span style=${{ width: `${Math.min(100, (100 * value) / total || 0)}%` }}></span></span>
-      <span>${format(value)} of ${format(total)}</span>`,
-    )}
-  </div>
-`;
 
 function RefusedTasks({ node }) {
   const pending = [...cluster.services.values()].map((service) => service.pending).join("");
@@ -150,16 +141,24 @@ function RefusedTasks({ node }) {
 
 function AvailabilityDialog({ node, availability, onClose }) {
   const [isRolling, setRolling] = useState(true);
-  const [stopsStateful, setStopsStateful] = useState(false);
+  const [data, setData] = useState("keep");
   const isDrain = availability === "drain";
   const choice = (value, text) => html`
     <label class="choice"><input type="radio" name="pace" checked=${isRolling === value} onChange=${() => setRolling(value)} /> ${text}</label>`;
   return html`
     <${PlanDialog} title="${VERB_BY_AVAILABILITY[availability]} ${node.name}" onClose=${onClose}
-      change=${{ kind: "availability", id: node.id, availability, isRolling: isDrain && isRolling, stopsStateful }}>
+      change=${{ kind: "availability", id: node.id, availability, isRolling: isDrain && isRolling, data }}>
       ${isDrain && choice(true, "Move the tasks one by one. Each stops when its replacement runs.")}
       ${isDrain && choice(false, "Stop all tasks immediately.")}
-      ${isDrain && isRolling && html`<label class="choice"><input type="checkbox" checked=${stopsStateful} onChange=${() => setStopsStateful(!stopsStateful)} /> Stop tasks with data until the node is back (--stop-stateful).</label>`}
+      ${
+        isDrain &&
+        isRolling &&
+        html`<label class="field">Tasks with data
+          <select value=${data} onChange=${(event) => setData(event.target.value)}>
+            ${Object.entries(DATA_CHOICES).map(([value, text]) => html`<option value=${value}>${text}</option>`)}
+          </select>
+        </label>`
+      }
     <//>
   `;
 }

@@ -1,43 +1,64 @@
-// One service: its state, actions, slots, rollout, logs and history.
+// One service: its state, actions, slots, usage, rollout, logs and history.
 
 import { useState } from "preact/hooks";
+import { addressesOf } from "../applications.js";
 import { healthOfService } from "../health.js";
 import { html, navigate, useAnswer } from "../hooks.js";
 import { removeColours } from "../parts/ansi.js";
-import { Facts, MoreLinks, NotFound, Summary, Swatch } from "../parts/basics.js";
-import { History } from "../parts/history.js";
+import { AddressLinks, Facts, Message, MoreLinks, NotFound, Summary } from "../parts/basics.js";
+import { Canaries } from "../parts/canaries.js";
+import { Revisions } from "../parts/history.js";
+import { Job } from "../parts/job.js";
 import { Logs } from "../parts/logs.js";
-import { PlanDialog } from "../parts/plan.js";
+import { ChangeButton, PlanDialog } from "../parts/plan.js";
 import { Rollout } from "../parts/rollout.js";
 import { Refusals, Slots } from "../parts/slots.js";
 import { Terminal } from "../parts/terminal.js";
-import { canChange, cluster, findService, isOwn, specOfService } from "../store.js";
+import { UsageCharts } from "../parts/usage.js";
+import {
+  canChange,
+  cluster,
+  findService,
+  isOwn,
+  pathOfService,
+  pathOfStack,
+  specOfService,
+} from "../store.js";
+import { VolumesOf } from "./volumes.js";
 
 /** @typedef {import("../store.js").Task} Task */
 
 export function ServicePage({ name }) {
-  const [action, setAction] = useState(/** @type {{kind: string, revision?: number} | null} */ (null));
   const [loggedTask, setLoggedTask] = useState(/** @type {Task | null} */ (null));
   const [terminalTask, setTerminalTask] = useState(/** @type {Task | null} */ (null));
   const service = findService(name);
   if (!service) return html`<${NotFound} name=${name} />`;
 
   const spec = specOfService(service),
-    health = healthOfService(service);
+    health = healthOfService(service),
+    addresses = addressesOf([service]);
   const showLogs = (task) => (setLoggedTask(task), document.getElementById("logs")?.focus());
   return html`
     <div class="heading">
-      <h1><${Swatch} hue=${service.hue} />${service.name}</h1>
+      <h1>${service.name}</h1>
+      ${isOwn(service.id) && html`<a href="${pathOfService(service)}/logs">Logs</a>`}
       <${MoreLinks} kind="service" name=${service.name} />
-      ${canChange(service.id) && html`<${Buttons} service=${service} onChoose=${setAction} />`}
+      ${canChange(service.id) && html`<${Buttons} service=${service} />`}
     </div>
-    <${Summary} health=${health}><${Reasons} service=${service} failure=${health.failure} /><//>
+    <${Summary} health=${health}>
+      ${health.remark && html`<p class="detail"><${Message} text=${health.remark} /></p>`}
+      <${Reasons} service=${service} failure=${health.failure} />
+    <//>
+    <${Canaries} services=${[service]} />
     <${Facts} pairs=${[
       ["Image", spec.image],
       ["Mode", spec.mode],
       ["Tasks", `${health.running} of ${health.desired}`],
-      ["Ports", service.ports.join(", ")],
-      ["Stack", spec.stack],
+      [
+        "Addresses",
+        addresses.length > 0 && html`<${AddressLinks} addresses=${addresses} most=${Infinity} />`,
+      ],
+      ["Stack", spec.stack && html`<a href=${pathOfStack(spec.stack)}>${spec.stack}</a>`],
       ["Revision", service.revision],
     ]} />
     <section>
@@ -45,28 +66,32 @@ export function ServicePage({ name }) {
       <${Slots} slots=${health.slots} onLogs=${showLogs} onTerminal=${setTerminalTask} />
     </section>
     ${terminalTask && html`<section><${Terminal} key=${terminalTask.id} task=${terminalTask} onClose=${() => setTerminalTask(null)} /></section>`}
+    ${service.job && html`<section><h2>Runs</h2><${Job} service=${service} /></section>`}
+    <section><h2>Usage</h2><${UsageCharts} services=${[service.id]} /></section>
     ${service.updateStartedAt > 0 && html`<section><${Rollout} service=${service} slots=${health.slots} /></section>`}
-    ${isOwn(service.id) && html`<section><${Logs} service=${service} task=${cluster.tasks.get(loggedTask?.id ?? "")} onShowAll=${() => showLogs(null)} /></section>`}
+    ${isOwn(service.id) && html`<section><${Logs} services=${[service]} task=${cluster.tasks.get(loggedTask?.id ?? "")} onShowAll=${() => showLogs(null)} /></section>`}
+    ${spec.writesData && html`<${VolumesOf} services=${[service]} />`}
     ${
       isOwn(service.id)
-        ? html`<section>
-            <h2>History</h2>
-            <${History} service=${service} onGoBack=${(revision) => setAction({ kind: "rollback", revision })} />
-          </section>`
+        ? html`<section><${Revisions} service=${service} /></section>`
         : html`<p class="quiet">Only admins and the users of its stack see this service's errors, logs and history.</p>`
     }
-    ${action && html`<${ActionDialog} service=${service} action=${action} onClose=${() => setAction(null)} />`}
   `;
 }
 
-function Buttons({ service, onChoose }) {
-  const canGoBack = service.previousRevision > 0 && service.previousRevision !== service.revision;
+function Buttons({ service }) {
+  const [asked, setAsked] = useState("");
+  const { id, name, previousRevision: revision } = service;
   return html`
-    ${specOfService(service).mode.startsWith("replicated") && html`<button onClick=${() => onChoose({ kind: "scale" })}>Scale</button>`}
-    <button onClick=${() => onChoose({ kind: "image" })}>New image</button>
-    <button onClick=${() => onChoose({ kind: "restart" })}>Restart</button>
-    <button disabled=${!canGoBack} onClick=${() => onChoose({ kind: "rollback", revision: service.previousRevision })}>Go back</button>
-    <button class="danger" onClick=${() => onChoose({ kind: "remove" })}>Remove</button>
+    <div class="buttons">
+      ${specOfService(service).mode.startsWith("replicated") && html`<button onClick=${() => setAsked("scale")}>Scale</button>`}
+      <button onClick=${() => setAsked("image")}>New image</button>
+      <${ChangeButton} title="Restart ${name}" change=${{ kind: "restart", id }}>Restart<//>
+      <${ChangeButton} disabled=${!revision || revision === service.revision} title="Go back to revision ${revision} of ${name}"
+        change=${{ kind: "rollback", id, revision }}>Go back<//>
+      <${ChangeButton} title="Remove ${name}" change=${{ kind: "remove", id }} onDone=${() => navigate("/services")}>Remove<//>
+    </div>
+    ${asked && html`<${InputDialog} service=${service} kind=${asked} onClose=${() => setAsked("")} />`}
   `;
 }
 
@@ -85,20 +110,20 @@ function Reasons({ service, failure }) {
   return html`
     ${lastLine && html`<p class="detail">The last line of its log is <code>${removeColours(lastLine).slice(0, 300)}</code></p>`}
     ${service.autoscaling && !explanation?.note && html`<p class="detail">${service.autoscaling}</p>`}
-    ${explanation?.note && html`<p class="detail">${explanation.note}</p>`}
+    ${explanation?.note && html`<p class="detail"><${Message} text=${explanation.note} /></p>`}
     ${explanation?.waitsFor.length > 0 && html`<p class="detail">It waits for ${explanation.waitsFor.join(" and ")}.</p>`}
-    ${explanation?.waiting.slice(0, 3).map((group) => html`<div class="detail"><${Refusals} refusals=${group.refusals} />${group.advice}</div>`)}
+    ${explanation?.waiting.slice(0, 3).map((group) => html`<div class="detail"><${Refusals} refusals=${group.refusals} />${!service.pending.includes(group.advice) && html`<${Message} text=${group.advice} />`}</div>`)}
   `;
 }
 
-function ActionDialog({ service, action, onClose }) {
+function InputDialog({ service, kind, onClose }) {
   const spec = specOfService(service);
   const replicas = service.scaledReplicas || spec.replicas;
-  const [text, setText] = useState(action.kind === "scale" ? String(replicas) : spec.image);
+  const [text, setText] = useState(kind === "scale" ? String(replicas) : spec.image);
   const field = (label, attributes) => html`
     <label class="field">${label}<input required value=${text} onFocus=${(event) => event.target.select()}
       onInput=${(event) => setText(event.target.value)} ...${attributes} /></label>`;
-  const change = { ...action, id: service.id };
+  const change = { kind, id: service.id };
   const props = {
     scale: {
       title: `Scale ${service.name}`,
@@ -110,9 +135,6 @@ function ActionDialog({ service, action, onClose }) {
       change: text.trim() ? { ...change, image: text.trim() } : null,
       children: field("Image", { spellcheck: false }),
     },
-    restart: { title: `Restart ${service.name}`, change },
-    rollback: { title: `Go back to revision ${action.revision} of ${service.name}`, change },
-    remove: { title: `Remove ${service.name}`, change, onDone: () => navigate("/services") },
-  }[action.kind];
+  }[kind];
   return html`<${PlanDialog} ...${props} onClose=${onClose} />`;
 }

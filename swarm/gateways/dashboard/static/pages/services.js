@@ -1,49 +1,58 @@
 // The table of all services, with the unhealthy ones first.
 
-import { useState } from "preact/hooks";
-import { compareText, matches } from "../format.js";
+import { addressesOf } from "../applications.js";
+import { compareText } from "../format.js";
 import { healthOfService, RANK } from "../health.js";
 import { html } from "../hooks.js";
-import { Badge, Filter, ServiceLink } from "../parts/basics.js";
-import { Table } from "../parts/table.js";
+import { AddressLinks, Badge, Message, ServiceLink } from "../parts/basics.js";
+import { TablePage, usageColumn } from "../parts/table.js";
 import { cluster, specOfService } from "../store.js";
 
-const COLUMNS = [
+// The reason after a colon can be long, and the service's page has it.
+const summarize = ({ text, remark }) =>
+  `${text.replace(/: .*/s, ".")}${remark ? " It needs attention." : ""}`;
+
+export const SERVICE_COLUMNS = [
   {
     title: "Name",
-    width: "20%",
+    width: "17%",
     value: (row) => row.service.name,
     cell: (row) => html`<${ServiceLink} service=${row.service} />`,
   },
   {
     title: "Tasks",
-    width: "9%",
+    width: "8%",
     value: (row) => row.health.running,
-    cell: ({ health }) => html`<${Badge} level=${health.level}>${health.running}/${health.desired}<//>`,
+    cell: ({ health }) =>
+      html`<${Badge} level=${health.level}>${health.shouldRun || health.running ? `${health.running}/${health.desired}` : "none"}<//>`,
   },
-  { title: "State", value: (row) => row.health.text.replaceAll("`", "") },
-  { title: "Image", width: "20%", value: (row) => row.spec.image },
-  { title: "Ports", width: "13%", value: (row) => row.service.ports.join(", ") },
+  {
+    title: "State",
+    value: (row) => row.health.text,
+    cell: (row) => html`<${Message} text=${summarize(row.health)} />`,
+  },
+  { title: "Image", width: "16%", value: (row) => specOfService(row.service).image },
+  usageColumn("cpu", "7%"),
+  usageColumn("memory", "9%"),
 ];
 
-export function ServicesPage() {
-  const [filter, setFilter] = useState("");
-  const rows = [...cluster.services.values()]
-    .map((service) => ({
-      id: service.id,
-      service,
-      spec: specOfService(service),
-      health: healthOfService(service),
-    }))
-    .filter(({ service, spec }) => matches(`${service.name} ${spec.image} ${service.ports}`, filter))
+const ADDRESSES = {
+  title: "Addresses",
+  width: "19%",
+  value: ({ service }) =>
+    [...specOfService(service).urls, ...service.ports.map((port) => port.published)].join(" "),
+  cell: ({ service }) => html`<${AddressLinks} addresses=${addressesOf([service])} />`,
+};
+
+/** Return the rows for `SERVICE_COLUMNS`. @param {Iterable<import("../store.js").Service>} services */
+export const listServices = (services) =>
+  [...services]
+    .map((service) => ({ id: service.id, service, health: healthOfService(service) }))
     .sort(
       (a, b) => RANK[a.health.level] - RANK[b.health.level] || compareText(a.service.name, b.service.name),
     );
-  const empty = filter
-    ? "No service matches."
-    : "There are no services yet. Start one with `swarmctl service create`.";
-  return html`
-    <div class="heading"><h1>Services</h1><${Filter} label="Filter services" value=${filter} onInput=${setFilter} /></div>
-    <${Table} label="Services" columns=${COLUMNS} rows=${rows} empty=${empty} />
-  `;
-}
+
+export const ServicesPage = () => html`
+  <${TablePage} label="Services" columns=${[...SERVICE_COLUMNS, ADDRESSES]} rows=${listServices(cluster.services.values())}
+    usageOf="services" empty="There are no services yet." />
+`;

@@ -1,17 +1,13 @@
 // Small components that several pages use.
 
 import { useEffect, useRef } from "preact/hooks";
+import { compareText, removeDigests } from "../format.js";
+import { stateOfTask } from "../health.js";
 import { html } from "../hooks.js";
-import {
-  cluster,
-  hasFailed,
-  isDesired,
-  isDown,
-  isTerminal,
-  nameOfNode,
-  pathOfNode,
-  pathOfService,
-} from "../store.js";
+import { cluster, nameOfNode, pathOfNode, pathOfService } from "../store.js";
+
+const PROBLEMS_SHOWN = 4;
+const USERS_SHOWN = 20;
 
 /** A message of the managers, with its `commands` set as code. @param {{text: string}} props */
 export const Message = ({ text }) =>
@@ -27,17 +23,58 @@ export const Badge = ({ level, children }) => html`<span class="badge ${level}">
 
 /** @param {{task: import("../store.js").Task}} props */
 export function TaskState({ task }) {
-  if (isTerminal(task)) return html`<${Badge} level=${hasFailed(task) ? "bad" : "ended"}>${task.state}<//>`;
-  if (task.nodeId && isDown(task.nodeId)) return html`<${Badge} level="ended">node down<//>`;
-  if (!isDesired(task)) return html`<${Badge} level="busy">stopping<//>`;
-  return html`<${Badge} level=${task.state === "running" ? "good" : "busy"}>${task.state}<//>`;
+  const [level, word] = stateOfTask(task);
+  return html`<${Badge} level=${level}>${word}<//>`;
 }
 
-export const Swatch = ({ hue }) => html`<span class="swatch" style=${{ "--hue": hue }}></span>`;
+/** Warnings and errors. Empty texts are left out. @param {{texts: (string | undefined)[]}} props */
+export const Notices = ({ texts }) =>
+  texts.map((text) => text && html`<p class="notice"><${Message} text=${text} /></p>`);
+
+/** The managers' problems, each with a link to its subject. @param {{problems: import("../store.js").Problem[]}} props */
+export function Problems({ problems }) {
+  const list = (some) =>
+    html`<ul class="problems">${some.map((one) => html`<${Problem} key=${one.id} ...${one} />`)}</ul>`;
+  const others = problems.slice(PROBLEMS_SHOWN);
+  return html`
+    ${list(problems.slice(0, PROBLEMS_SHOWN))}
+    ${others.length > 0 && html`<details><summary>${others.length} more</summary>${list(others)}</details>`}
+  `;
+}
+
+const Problem = ({ subjectId, text, isWarning }) => html`
+  <li class="summary ${isWarning ? "busy" : "bad"}">
+    ${cluster.services.has(subjectId) && html`<${ServiceLink} service=${cluster.services.get(subjectId)} />`}
+    ${cluster.nodes.has(subjectId) && html`<${NodeLink} id=${subjectId} />`}
+    ${" "}<span><${Message} text=${text} /></span>
+  </li>
+`;
+
+/** @param {{addresses: import("../applications.js").Address[], most?: number}} props */
+export const AddressLinks = ({ addresses, most = 2 }) => [
+  ...addresses
+    .slice(0, most)
+    .map(({ text, url }) =>
+      url
+        ? html`<a class="address" href=${url} target="_blank">${text}</a>`
+        : html`<span class="address">${text}</span>`,
+    ),
+  addresses.length > most && html`<span class="quiet">and ${addresses.length - most} more</span>`,
+];
+
+/** Links to the services that use an object. Unless `isComplete`, other stacks' services may be hidden. */
+export function UsedBy({ services, isComplete = true }) {
+  if (!services.length) return html`<span class="quiet">${isComplete ? "no service" : "hidden"}</span>`;
+  const shown = services.toSorted((a, b) => compareText(a.name, b.name)).slice(0, USERS_SHOWN);
+  return [
+    ...shown.map((service, index) => [index > 0 && ", ", html`<${ServiceLink} service=${service} />`]),
+    services.length > USERS_SHOWN && ` and ${services.length - USERS_SHOWN} more`,
+  ];
+}
 
 /** @param {{service: import("../store.js").Service, children: any}} props */
 export const ServiceLink = ({ service, children }) => html`
-  <a href=${pathOfService(service)}><${Swatch} hue=${service.hue} />${children ?? service.name}</a>
+  <a href=${pathOfService(service)}>${children ?? service.name}</a>
 `;
 
 export function NodeLink({ id }) {
@@ -76,13 +113,16 @@ export function Dialog({ title, onClose, children }) {
   return html`<dialog ref=${dialog} aria-label=${title} onClose=${onClose}><h2>${title}</h2>${children}</dialog>`;
 }
 
-/** A list of differences between two specs, as the server's `Difference` has them. */
-export const Differences = ({ differences }) => html`
+export const DigestsChoice = ({ checked, onChange }) =>
+  html`<label><input type="checkbox" checked=${checked} onChange=${() => onChange(!checked)} /> Show digests</label>`;
+
+/** The differences between two specs, as the server's `Difference` has them. `subject` names the spec. */
+export const Differences = ({ subject, differences, showsDigests }) => html`
   <ul class="differences">
-    ${differences.map(
+    ${(showsDigests ? differences : hideDigests(differences)).map(
       ({ Path, Old, New }) => html`
       <li>
-        <span class="quiet">${Path}</span>${" "}
+        ${subject} <span class="quiet">${Path.replace("ContainerSpec.", "")}</span>${" "}
         ${Old !== null && html`<del>${Old}</del>`}${Old !== null && New !== null && " → "}${New !== null && html`<ins>${New}</ins>`}
         ${Old === null && New === null && "changed"}
       </li>`,
@@ -90,7 +130,17 @@ export const Differences = ({ differences }) => html`
   </ul>
 `;
 
+function hideDigests(differences) {
+  return differences.map((difference) => {
+    if (!difference.Path.endsWith(".Image")) return difference;
+    const [Old, New] = [difference.Old, difference.New].map((image) => image && removeDigests(image));
+    return Old === New
+      ? { ...difference, Old: null, New: `another build of ${New}` }
+      : { ...difference, Old, New };
+  });
+}
+
 export const NotFound = ({ name = "" }) => html`
   <h1>Not found</h1>
-  <p>${name ? `"${name}" doesn't exist, or was removed.` : "This page doesn't exist."} <a href="/">Go to the cluster's page.</a></p>
+  <p>${name ? `"${name}" doesn't exist, or was removed.` : "This page doesn't exist."} <a href="/">Go to the overview.</a></p>
 `;

@@ -3,35 +3,52 @@
 import { useState } from "preact/hooks";
 import { timeOfDay } from "../format.js";
 import { html, useStream } from "../hooks.js";
-import { cluster } from "../store.js";
-import { Message, NodeLink, ServiceLink, Summary } from "./basics.js";
+import { cluster, isAdmin, isOfDrill, nameOfNode } from "../store.js";
+import { Message, NodeLink, Problems, ServiceLink, Summary } from "./basics.js";
 
 // A large cluster can have thousands of findings. `swarmctl drill` has them all.
 const FINDINGS_SHOWN = 20;
+// More findings would push the managers off the first screen.
+const FINDINGS_UNFOLDED = 1;
 const isFatal = (finding) => finding.staysDown && !finding.isAccepted;
 const exceptions = (losses) =>
   losses.some((loss) => loss.findings.length) ? ", except as listed below" : "";
 
-/** The managers' latest drill of all nodes. */
+/** Would the cluster survive the loss of a node? The managers' latest drill of all nodes tells. */
 export function ClusterDrill() {
   const { drill } = cluster;
-  if (!drill?.lossesPlanned) return null;
-  const fatal = drill.losses.filter((loss) => loss.findings.some(isFatal)).length;
-  const health = fatal
-    ? {
-        level: "busy",
-        text: `The cluster survives ${drill.lossesPlanned - fatal} of ${drill.lossesPlanned} possible losses of one node.`,
-      }
-    : { level: "good", text: `The cluster survives the loss of any node${exceptions(drill.losses)}.` };
+  const problems = cluster.problems?.filter(isOfDrill) ?? [];
+  const findings = drill?.losses.flatMap((loss) => loss.findings).length ?? 0;
   return html`
     <section aria-labelledby="drill">
       <h2 id="drill">If a node is lost</h2>
-      <${Summary} health=${health}>
-        <p class="detail">This is the drill of ${timeOfDay(drill.startedAt)}. It is repeated some time after each change.</p>
-      <//>
-      <${Findings} losses=${drill.losses} />
+      ${cluster.problems && (isAdmin() || !problems.length) && html`<${Summary} health=${summarizeDrill()} />`}
+      ${!isAdmin() && problems.length > 0 && html`<${Problems} problems=${problems} />`}
+      ${
+        findings > 0 &&
+        html`<details open=${findings <= FINDINGS_UNFOLDED}><summary>What the drill of ${timeOfDay(drill?.startedAt)} found</summary><${Findings} losses=${drill?.losses} /></details>`
+      }
     </section>
   `;
+}
+
+/** @returns {import("../health.js").Health} */
+function summarizeDrill() {
+  const { drill } = cluster;
+  if (cluster.nodes.size === 1)
+    return { level: "busy", text: "You have one node, so everything stops without it." };
+  if (!isAdmin())
+    return { level: "ended", text: "No service is known to stay down. Only admins see the whole drill." };
+  if (!drill?.lossesPlanned)
+    return { level: "ended", text: "The managers have no result yet. Run `swarmctl drill` to find out." };
+  const fatal = drill.losses.filter((loss) => loss.findings.some(isFatal));
+  if (!fatal.length)
+    return { level: "good", text: `The cluster survives the loss of any node${exceptions(drill.losses)}.` };
+  const survived = `${drill.lossesPlanned - fatal.length} of ${drill.lossesPlanned} possible losses of one node`;
+  const { serviceId } = /** @type {import("../store.js").Finding} */ (fatal[0].findings.find(isFatal));
+  const victim = cluster.services.get(serviceId)?.name;
+  const example = `Without ${nameOfNode(fatal[0].nodeId)}, ${victim ? `${victim} stays down` : "the managers lose their quorum"}.`;
+  return { level: "busy", text: `The cluster survives ${survived}. ${example}` };
 }
 
 /** A button that drills the loss of one node, and the result. */

@@ -1,28 +1,76 @@
-// A service's revisions, with who changed what, and when.
+// A service's revisions and a stack's releases, with who changed what, and when.
 
-import { ago } from "../format.js";
+import { useState } from "preact/hooks";
+import { ago, sentence } from "../format.js";
+import { healthOfService } from "../health.js";
 import { html, useAnswer } from "../hooks.js";
-import { canChange } from "../store.js";
-import { Badge, Differences } from "./basics.js";
+import { canChange, canChangeStack } from "../store.js";
+import { Badge, Differences, DigestsChoice } from "./basics.js";
+import { ChangeButton } from "./plan.js";
 
-/** @param {{service: import("../store.js").Service, onGoBack(revision: number): void}} props */
-export function History({ service, onGoBack }) {
+const LEVEL_BY_RESULT = { succeeded: "good", failed: "bad", "in progress": "busy", unfinished: "ended" };
+
+/** @param {{service: import("../store.js").Service}} props */
+export function Revisions({ service }) {
   const revisions = useAnswer("History", { reference: service.id }, service.revision)?.revisions ?? [];
+  const entries = revisions.map(({ revision, createdAt, author, differences }) => ({
+    title: `Revision ${revision}`,
+    origin: `${revision === 1 ? "created" : "changed"} ${ago(createdAt)} by ${author}`,
+    isCurrent: revision === service.revision,
+    changes: [{ differences }],
+    button:
+      canChange(service.id) &&
+      html`<${ChangeButton} class="small" title="Go back to revision ${revision} of ${service.name}"
+        change=${{ kind: "rollback", id: service.id, revision }}>Go back to this one<//>`,
+  }));
+  return html`<${History} title="History" entries=${entries} />`;
+}
+
+/** @param {{stack: string, services: import("../store.js").Service[]}} props */
+export function Releases({ stack, services }) {
+  // The newest release is judged by its services' state, so each change of that state can change it.
+  const state = services
+    .map((one) => `${one.revision} ${one.updateState} ${healthOfService(one).text}`)
+    .join();
+  const releases = useAnswer("Releases", { stack }, state)?.releases;
+  const entries = (releases ?? []).map(
+    ({ number, createdAt, author, result, reason, rollbackTo, changes }, index) => ({
+      title: `Release ${number}`,
+      badge: html`<${Badge} level=${LEVEL_BY_RESULT[result]}>${result}<//>`,
+      origin: `${rollbackTo ? `rolled back to release ${rollbackTo}` : "deployed"} ${ago(createdAt)} by ${author}`,
+      reason,
+      isCurrent: index === 0,
+      changes,
+      button:
+        canChangeStack(stack) &&
+        html`<${ChangeButton} class="small" title="Roll back to release ${number} of ${stack}"
+        change=${{ kind: "rollbackStack", stack, release: number }}>Roll back to this one<//>`,
+    }),
+  );
   return html`
-    <ol class="history">
-      ${revisions.map(
-        ({ revision, createdAt, author, differences }) => html`
-        <li key=${revision}>
+    <${History} title="Releases" entries=${entries} />
+    ${releases?.length === 0 && html`<p class="quiet">This stack has no releases, because Docker's own client doesn't record them.</p>`}
+  `;
+}
+
+function History({ title, entries }) {
+  const [showsDigests, setShowsDigests] = useState(false);
+  return html`
+    <div class="heading"><h2>${title}</h2><${DigestsChoice} checked=${showsDigests} onChange=${setShowsDigests} /></div>
+    <ol class="history" aria-label=${title} hidden=${!entries.length}>
+      ${entries.map(
+        ({ title, badge, origin, reason, isCurrent, changes, button }) => html`
+        <li key=${title}>
           <div>
-            <span><strong>Revision ${revision}</strong> <span class="quiet">${revision === 1 ? "created" : "changed"} ${ago(createdAt)} by ${author}</span></span>
-            ${
-              revision === service.revision
-                ? html`<${Badge} level="good">current<//>`
-                : canChange(service.id) &&
-                  html`<button class="small" onClick=${() => onGoBack(revision)}>Go back to this one</button>`
-            }
+            <span><strong>${title}</strong> ${badge} <span class="quiet">${origin}</span></span>
+            ${isCurrent ? html`<strong>current</strong>` : button}
           </div>
-          ${differences.length > 0 && html`<${Differences} differences=${differences} />`}
+          ${reason && html`<p>Reason: ${sentence(reason)}</p>`}
+          ${changes.map(({ name, action, differences }) =>
+            differences.length
+              ? html`<${Differences} subject=${name} differences=${differences} showsDigests=${showsDigests} />`
+              : name && html`<p class="differences">${name} <span class="quiet">${action}d</span></p>`,
+          )}
         </li>`,
       )}
     </ol>

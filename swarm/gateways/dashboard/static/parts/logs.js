@@ -1,4 +1,4 @@
-// The logs of all tasks of a service together, or of one task.
+// The logs of all tasks of some services together, or of one task.
 
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { matches, timeOfDay } from "../format.js";
@@ -15,8 +15,8 @@ const LINE_LENGTH_MAX = 4000;
 // Maps each choice of a start to its age in minutes. With 0, the last lines of each task are read.
 const STARTS = { "Last 100 lines": 0, "Last 5 minutes": 5, "Last hour": 60, "Last day": 1440 };
 
-/** @param {{service: import("../store.js").Service, task: import("../store.js").Task | null, onShowAll(): void}} props */
-export function Logs({ service, task, onShowAll }) {
+/** @param {{services: import("../store.js").Service[], task?: import("../store.js").Task, onShowAll?(): void}} props */
+export function Logs({ services, task, onShowAll }) {
   const [search, setSearch] = useState("");
   const [sinceMs, setSinceMs] = useState(0);
   const [follows, setFollows] = useState(true);
@@ -28,9 +28,9 @@ export function Logs({ service, task, onShowAll }) {
     sinceNs: `${sinceMs}000000`,
   };
   const { lines, warning } = useLines(
-    { references: [task?.id ?? service.id], options },
+    { references: task ? [task.id] : services.map((service) => service.id), options },
     follows,
-    service.revision,
+    services.map((service) => service.revision).join(),
   );
   const view = useRef(/** @type {HTMLElement | null} */ (null));
   const shown = useMemo(
@@ -82,10 +82,9 @@ let linesMade = 0;
 function makeLine([taskId, at, whole]) {
   const task = cluster.tasks.get(taskId);
   const name = task ? nameOfTask(task) : taskId.slice(0, 12);
-  const hue = [...name].reduce((sum, letter) => (sum * 31 + letter.charCodeAt(0)) % 1000, 0) * 137.5;
   const text = whole.length > LINE_LENGTH_MAX ? `${whole.slice(0, LINE_LENGTH_MAX)}…` : whole;
   const element = html`
-    <div key=${linesMade++}><span class="quiet">${timeOfDay(at)}</span> <span class="source" style=${{ "--hue": hue }}>${name}</span> ${colourText(text)}</div>
+    <div key=${linesMade++}><span class="quiet">${timeOfDay(at)}</span> <span class="bold">${name}</span> ${colourText(text)}</div>
   `;
   return { at, text: `${name} ${removeColours(text)}`, element };
 }

@@ -3,40 +3,32 @@
 import { bytes, compareText, count, duration } from "../format.js";
 import { html } from "../hooks.js";
 import { nameOfNode } from "../store.js";
-import { Badge, NodeLink, Swatch } from "./basics.js";
+import { Badge, NodeLink } from "./basics.js";
 
 const STRIP_MS = 5 * 60_000;
-const HUES = [258, 160, 310, 75, 205, 120, 345];
 
 /** @param {{report: import("../store.js").Report}} props */
 export function Managers({ report }) {
   const managers = [...report.managers].sort((a, b) => compareText(a.name, b.name));
-  const hueOf = (id) =>
-    HUES[
-      Math.max(
-        0,
-        managers.findIndex((manager) => manager.id === id),
-      ) % HUES.length
-    ];
   const committed = Math.max(...managers.map((manager) => manager.commitIndex));
   return html`
     <ul class="managers">
       ${managers.map(
         (manager) => html`
         <li key=${manager.id} class=${!manager.isReachable ? "lost" : manager.id === report.leader ? "leader" : ""}>
-          <div><span><${Swatch} hue=${hueOf(manager.id)} /><${NodeLink} id=${manager.id} /></span><${Role} manager=${manager} /></div>
+          <div><${NodeLink} id=${manager.id} /><${Role} manager=${manager} /></div>
           <span class="quiet">${describePosition(manager, committed)}</span>
           <span class="quiet">${manager.silentMs < 1500 && manager.isReachable ? "Answered just now" : `Silent for ${duration(manager.silentMs)}`}</span>
         </li>`,
       )}
     </ul>
-    <${LeaderStrip} report=${report} hueOf=${hueOf} />
+    <${LeaderStrip} report=${report} />
   `;
 }
 
 const Role = ({ manager: { isReachable, role } }) =>
   isReachable
-    ? html`<${Badge} level=${{ leader: "good", follower: "ended" }[role] ?? "busy"}>${role}<//>`
+    ? html`<${Badge} level=${{ leader: "good", follower: "good" }[role] ?? "busy"}>${role}<//>`
     : html`<${Badge} level="bad">unreachable<//>`;
 
 /** @param {import("../store.js").Manager} manager */
@@ -46,7 +38,7 @@ function describePosition(manager, committed) {
   return `Term ${manager.term} · ${behind > 0 ? `${count(behind, "change")} behind` : "up to date"} · log ${bytes(manager.logBytes)}`;
 }
 
-function LeaderStrip({ report, hueOf }) {
+function LeaderStrip({ report }) {
   const periods = report.leaders
     .map(([from, id], index) => ({
       id,
@@ -60,7 +52,7 @@ function LeaderStrip({ report, hueOf }) {
     <div class="strip" role="img" aria-label="Leaders of the last five minutes: ${periods.map(describe).join(". ")}">
       ${periods.map(
         (period) => html`<span class=${period.id ? "" : "nobody"} title=${describe(period)}
-        style=${{ width: `${(100 * (period.to - period.from)) / STRIP_MS}%`, "--hue": hueOf(period.id) }}></span>`,
+        style=${{ width: `${(100 * (period.to - period.from)) / STRIP_MS}%` }}></span>`,
       )}
     </div>
     <div class="axis" aria-hidden="true"><span>The leader 5 minutes ago</span><span>now</span></div>

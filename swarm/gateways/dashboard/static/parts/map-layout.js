@@ -12,12 +12,12 @@ import { compareText } from "../format.js";
  */
 
 // With more nodes than this, their cards wouldn't fit on a few screens, so each is a small cell.
-const CARDS_MAX = 60;
-const CARD_WIDTH_MIN = 210;
+export const CARDS_MAX = 60;
+const CARD_WIDTH_MIN = 250;
 const HEADING_HEIGHT = 28;
 export const CARD_PADDING = 12;
 const CARD_HEAD = 40;
-export const CARD_FOOT = 40;
+export const CARD_FOOT = 54;
 
 /**
  * @param {import("../store.js").Node[]} nodes
@@ -91,7 +91,7 @@ function measureCard(mapWidth, mostTasks) {
   const perRow = Math.max(1, Math.floor((mapWidth + gap) / (CARD_WIDTH_MIN + gap)));
   const width = Math.floor((mapWidth + gap) / perRow) - gap;
   const inner = width - 2 * CARD_PADDING;
-  const namedRows = [3, 5, 8, 12].find((rows) => mostTasks <= 2 * rows);
+  const namedRows = [2, 3, 5, 8, 12].find((rows) => mostTasks <= 2 * rows);
   const task = namedRows
     ? { width: (inner - 4) / 2, height: 22, gap: 4, columns: 2 }
     : { width: 10, height: 10, gap: 2, columns: Math.floor((inner + 2) / 12) };

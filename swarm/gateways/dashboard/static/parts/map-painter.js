@@ -2,15 +2,8 @@
 // between nodes are on a second canvas above it.
 
 import { matches, pairs } from "../format.js";
-import {
-  cluster,
-  countTasksOfNode,
-  isDesired,
-  isRunning,
-  nameOfTask,
-  reservedOn,
-  tasksOfNode,
-} from "../store.js";
+import { describeNode, healthOfNode, stateOfTask } from "../health.js";
+import { cluster, countTasksOfNode, nameOfTask, tasksOfNode } from "../store.js";
 import { CARD_FOOT, CARD_PADDING, contains, layOut, placeTask } from "./map-layout.js";
 
 /**
@@ -23,12 +16,23 @@ const TRAVEL_MS = 1100;
 // Nobody can follow more travelling tasks than this, and each one costs time in every frame.
 const TRAVELLERS_MAX = 40;
 const DIMMED = 0.18;
-const COLOURS = ["surface", "line", "text", "quiet", "good", "busy", "bad", "bad-surface", "accent", "track"];
+// A bar has a state's colour only if its resource is about to run out.
+const NEARLY_FULL = 0.9;
+const LEVELS = ["good", "busy", "bad", "ended"];
+const COLOURS = [
+  "surface",
+  "line",
+  "text",
+  "quiet",
+  "track",
+  ...LEVELS,
+  ...LEVELS.map((level) => `${level}-surface`),
+];
 const prefersStillness = matchMedia("(prefers-reduced-motion: reduce)");
 
 export class MapPainter {
   layout = layOut([], "", 0, 0);
-  #options = { label: "", filter: "", width: 0 };
+  #options = { label: "", filter: "", width: 0, usage: new Map() };
   /** @type {Map<string, Box>} */ #boxByNode = new Map();
   /** @type {Set<string>} */ #dirtyNodeIds = new Set();
   /** @type {Map<string, {task: Task, from: Box, startedAt?: number, drawnAt?: Rectangle}>} */ #travellerByTask =
@@ -45,7 +49,7 @@ export class MapPainter {
     this.travellersPen = /** @type {CanvasRenderingContext2D} */ (travellers.getContext("2d"));
   }
 
-  /** Change some options, and draw everything again. @param {{label?: string, filter?: string, width?: number}} options */
+  /** Change some options, and draw everything again. @param {{label?: string, filter?: string, width?: number, usage?: Map<string, any>}} options */
   configure(options) {
     Object.assign(this.#options, options);
     this.#needsLayout = true;
@@ -131,60 +135,70 @@ export class MapPainter {
     const tasks = this.#tasksIn(box);
     const isMatch = !filter || matches(`${node.name} ${pairs(node.labels)}`, filter);
     const isBright = tasks.map((task) => isMatch || matches(nameOfTask(task), filter));
-    const [word, colour] = describeNode(node);
+    const { level } = healthOfNode(node);
     pen.clearRect(box.x, box.y, box.width, box.height);
     pen.globalAlpha = isMatch || isBright.includes(true) ? 1 : DIMMED;
-    pen.fillStyle = this.#colours[colour === "bad" ? "bad-surface" : "surface"];
-    pen.strokeStyle = this.#colours[colour || "line"];
+    pen.fillStyle = this.#colours[level === "bad" ? "bad-surface" : "surface"];
+    pen.strokeStyle = this.#colours[level === "good" ? "line" : level];
     tracePath(pen, box, this.layout.isCards ? 10 : 4, 0.5);
     pen.fill();
     pen.stroke();
-    if (this.layout.isCards) this.#drawCardText(box, node, word, colour);
+    if (this.layout.isCards) this.#drawCardText(box, node, level);
     for (const [index, task] of tasks.entries()) {
       pen.globalAlpha = isBright[index] ? 1 : DIMMED;
-      const isSolid = isRunning(task) && isDesired(task);
       if (!this.#travellerByTask.has(task.id))
-        this.#drawTask(pen, task, placeTask(this.layout.grid, box, index), isSolid);
+        this.#drawTask(pen, task, placeTask(this.layout.grid, box, index));
     }
   }
 
   /** @param {Box} box @param {import("../store.js").Node} node */
-  #drawCardText(box, node, word, colour) {
+  #drawCardText(box, node, level) {
     const pen = this.nodesPen;
     const line = { x: box.x + CARD_PADDING, y: box.y + 8, width: box.width - 2 * CARD_PADDING, height: 24 };
     const hidden = tasksOfNode(node.id).length - this.layout.grid.capacity;
-    const remark = word || (hidden > 0 ? `${hidden} more tasks` : "");
-    const taken = this.#write(pen, remark, line, "600 12px", this.#colours[colour || "quiet"], "right");
+    const remarks = [
+      level !== "good" && describeNode(node),
+      node.id === cluster.report?.leader && "leader",
+      hidden > 0 && `${hidden} more tasks`,
+    ];
+    const colour = this.#colours[level === "good" ? "quiet" : level];
+    const taken = this.#write(pen, remarks.filter(Boolean).join(", "), line, "600 12px", colour, "right");
     this.#write(pen, node.name, { ...line, width: line.width - taken - 6 }, "600 14px", this.#colours.text);
-    const reserved = reservedOn(node.id);
-    const shares = {
-      CPU: reserved.nanoCpus / node.nanoCpus,
-      Memory: reserved.memoryBytes / node.memoryBytes,
-    };
-    for (const [row, [name, share]] of Object.entries(shares).entries()) {
-      const y = box.y + box.height - CARD_FOOT + 4 + 14 * row;
-      this.#write(pen, name, { ...line, y, height: 14 }, "10px", this.#colours.quiet);
-      for (const [part, fill] of [
-        [1, "track"],
-        [Math.min(1, share || 0), "accent"],
-      ]) {
-        pen.fillStyle = this.#colours[fill];
-        tracePath(pen, { x: line.x + 48, y: y + 5, width: (line.width - 48) * Number(part), height: 4 }, 2);
-        pen.fill();
-      }
+    const usage = node.state === "down" ? undefined : this.#options.usage.get(node.id);
+    for (const [row, name] of usage ? ["CPU", "Memory", "Disk"].entries() : []) {
+      const share = Math.min(1, usage[name.toLowerCase()] / usage[`${name.toLowerCase()}Max`]);
+      const area = { ...line, y: box.y + box.height - CARD_FOOT + 4 + 14 * row, height: 14 };
+      if (isNaN(share)) continue;
+      this.#write(pen, name, area, "10px", this.#colours.quiet);
+      this.#write(pen, `${Math.round(100 * share)} %`, area, "10px", this.#colours.quiet, "right");
+      this.#drawBar(area, 1, "track");
+      this.#drawBar(area, share, share < NEARLY_FULL ? "ended" : "busy");
     }
   }
 
-  /** Draw a task in its service's colour. A task that isn't running is pale. */
-  #drawTask(pen, /** @type {Task} */ task, /** @type {Rectangle} */ area, isSolid) {
-    const hue = cluster.services.get(task.serviceId)?.hue ?? 0;
-    pen.fillStyle = `oklch(${this.layout.grid.hasNames ? 0.53 : 0.64} 0.14 ${hue} / ${isSolid ? 1 : 0.28})`;
+  /** Draw a bar between the name and the number in `area`. */
+  #drawBar(/** @type {Rectangle} */ area, share, colour) {
+    this.nodesPen.fillStyle = this.#colours[colour];
+    tracePath(
+      this.nodesPen,
+      { x: area.x + 48, y: area.y + 5, width: (area.width - 86) * share, height: 4 },
+      2,
+    );
+    this.nodesPen.fill();
+  }
+
+  /** Draw a task in the colour of its state. */
+  #drawTask(pen, /** @type {Task} */ task, /** @type {Rectangle} */ area) {
+    const [level] = stateOfTask(task);
+    pen.fillStyle = pen.strokeStyle = this.#colours[level];
     if (!this.layout.grid.hasNames) return pen.fillRect(area.x, area.y, area.width, area.height);
-    tracePath(pen, area, 6);
+    pen.fillStyle = this.#colours[`${level}-surface`];
+    tracePath(pen, area, 6, 0.5);
     pen.fill();
+    pen.stroke();
     const text = { ...area, x: area.x + 7, width: area.width - 12 };
     const name = task.slot ? nameOfTask(task) : (cluster.services.get(task.serviceId)?.name ?? "");
-    this.#write(pen, name, text, "500 12px", isSolid ? "white" : this.#colours.text);
+    this.#write(pen, name, text, "500 12px", this.#colours.text);
   }
 
   #drawTravellers() {
@@ -217,7 +231,7 @@ export class MapPainter {
         x: start.x + (end.x - start.x) * eased,
         y: start.y + (end.y - start.y) * eased,
       };
-      this.#drawTask(pen, task, traveller.drawnAt, true);
+      this.#drawTask(pen, task, traveller.drawnAt);
     }
   }
 
@@ -237,13 +251,6 @@ export class MapPainter {
     pen.fillText(shown, align === "left" ? area.x : area.x + area.width, area.y + area.height / 2 + 0.5);
     return pen.measureText(shown).width;
   }
-}
-
-/** Return a word for what is special about a node and the name of its colour, or two empty texts. */
-export function describeNode(/** @type {import("../store.js").Node} */ node) {
-  if (node.state !== "ready") return [node.state, node.state === "down" ? "bad" : "busy"];
-  if (node.id === cluster.report?.leader) return ["leader", "good"];
-  return node.availability === "active" ? ["", ""] : [node.availability, "busy"];
 }
 
 function tracePath(pen, { x, y, width, height }, radius, inset = 0) {

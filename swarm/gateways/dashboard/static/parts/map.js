@@ -2,11 +2,14 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { compareText, count } from "../format.js";
+import { describeNode, stateOfTask } from "../health.js";
 import { html, navigate } from "../hooks.js";
 import { cluster, nameOfTask, pathOfNode, pathOfService, subscribe, tasksOfNode } from "../store.js";
 import { Filter, NodeLink } from "./basics.js";
-import { describeNode, MapPainter } from "./map-painter.js";
+import { CARDS_MAX } from "./map-layout.js";
+import { MapPainter } from "./map-painter.js";
 import { Table } from "./table.js";
+import { useUsage } from "./usage.js";
 
 /** @typedef {{box?: import("./map-layout.js").Box, task?: import("../store.js").Task}} Target */
 
@@ -46,7 +49,7 @@ const COLUMNS = [
     value: (node) => node.name,
     cell: (node) => html`<${NodeLink} id=${node.id} />`,
   },
-  { title: "State", width: "12%", value: (node) => describeNode(node)[0] || "ready" },
+  { title: "State", width: "12%", value: describeNode },
   { title: "Tasks", value: (node) => tasksOfNode(node.id).map(nameOfTask).sort(compareText).join(", ") },
 ];
 
@@ -55,6 +58,8 @@ function Canvas({ filter, label }) {
   const painter = usePainter(frame);
   const [target, setTarget] = useState(/** @type {Target} */ ({}));
   useEffect(() => painter.current?.configure({ filter, label }), [filter, label]);
+  const usage = useUsage({ nodes: cluster.nodes.size <= CARDS_MAX ? [...cluster.nodes.keys()] : [] });
+  useEffect(() => painter.current?.configure({ usage }), [JSON.stringify([...usage])]);
 
   const boxes = () => painter.current?.layout.boxes ?? [];
   const pointAt = (event) => {
@@ -112,8 +117,8 @@ function usePainter(frame) {
 /** A ring around a node with its name, which screen readers also speak. */
 function Marker({ node, box, task, mapWidth }) {
   const text = task
-    ? `${nameOfTask(task)}: ${task.state}`
-    : `${node.name}: ${describeNode(node)[0] || "ready"}, ${count(tasksOfNode(node.id).length, "task")}`;
+    ? `${nameOfTask(task)}: ${stateOfTask(task)[1]}`
+    : `${node.name}: ${describeNode(node)}, ${count(tasksOfNode(node.id).length, "task")}`;
   const place = { left: `${box.x}px`, top: `${box.y}px`, width: `${box.width}px`, height: `${box.height}px` };
   return html`
     <div class="marker" id="map-${node.id}" role="link" style=${place}>

@@ -4,11 +4,20 @@ import { useEffect, useState } from "preact/hooks";
 import { count } from "../format.js";
 import { html } from "../hooks.js";
 import { ask } from "../socket.js";
-import { Dialog, Differences } from "./basics.js";
+import { Dialog, Differences, Message, Notices } from "./basics.js";
 
 // A plan is requested when the user has stopped typing for this long.
 const TYPING_PAUSE_MS = 300;
 const TASKS_SHOWN = 12;
+
+/** A button that opens the plan of a change. Its other attributes go to the button. */
+export function ChangeButton({ title, change, onDone, children, ...attributes }) {
+  const [isOpen, setOpen] = useState(false);
+  return html`
+    <button ...${attributes} onClick=${() => setOpen(true)}>${children}</button>
+    ${isOpen && html`<${PlanDialog} title=${title} change=${change} onClose=${() => setOpen(false)} onDone=${onDone} />`}
+  `;
+}
 
 /**
  * `change` is what swarm/gateways/dashboard/changes.py expects, or null while the inputs in `children` are incomplete.
@@ -32,7 +41,7 @@ export function PlanDialog({ title, change, onClose, onDone = onClose, children 
         ${children}
         ${refusal.text && html`<p class="notice bad" role="alert">${refusal.text} Here is a new plan.</p>`}
         <div class="plan" role="status">
-          ${error ? html`<p class="notice bad">${error}</p>` : plan ? html`<${Plan} plan=${plan} />` : change && html`<p class="quiet">Planning…</p>`}
+          ${error ? html`<p class="notice bad"><${Message} text=${error} /></p>` : plan ? html`<${Plan} plan=${plan} />` : change && html`<p class="quiet">Planning…</p>`}
         </div>
         <div class="buttons">
           <button type="button" onClick=${onClose}>Cancel</button>
@@ -65,12 +74,13 @@ function Plan({ plan }) {
   if (!plan.Changes) return html`<p>This would change nothing.</p>`;
   const waiting = plan.Waiting.reduce((sum, group) => sum + group.Tasks, 0);
   return html`
-    <p><strong>${count(plan.TasksStarted, "task")} to start, ${plan.TasksStopped} to stop${waiting > 0 && `, ${waiting} without a node`}.</strong>
+    ${plan.Notes?.map((note) => html`<p><${Message} text=${note} /></p>`)}
+    <p hidden=${!plan.Index}><strong>${count(plan.TasksStarted, "task")} to start, ${plan.TasksStopped} to stop${waiting > 0 && `, ${waiting} without a node`}.</strong>
       ${plan.CutOff && " The plan was too long to compute, so this is only its beginning."}</p>
-    ${plan.Warnings.map((warning) => html`<p class="notice">${warning}</p>`)}
+    <${Notices} texts=${plan.Warnings} />
     ${plan.Objects.map(
       ({ Action, Kind, Name, Differences: differences }) => html`
-      <details open=${Action === "update"}>
+      <details open=${Action === "update" && differences.length > 0}>
         <summary>${Action[0].toUpperCase() + Action.slice(1)} ${Kind} ${Name}</summary>
         <${Differences} differences=${differences} />
       </details>`,

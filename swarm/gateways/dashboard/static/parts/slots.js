@@ -1,79 +1,67 @@
 // A service's slots, each with its current task. Earlier tasks are folded away.
 
 import { useState } from "preact/hooks";
-import { ago } from "../format.js";
+import { ago, listWords } from "../format.js";
 import { html, useAnswer } from "../hooks.js";
 import { canChange, cluster, isOwn, isRunning, nameOfTask } from "../store.js";
 import { Dialog, NodeLink, TaskState } from "./basics.js";
+import { Table } from "./table.js";
 
 /** @typedef {import("../store.js").Task} Task */
 
-const SLOTS_PER_STEP = 50;
-
 /** @param {{slots: import("../health.js").Slot[], onLogs(task: Task): void, onTerminal(task: Task): void}} props */
 export function Slots({ slots, onLogs, onTerminal }) {
-  const [limit, setLimit] = useState(SLOTS_PER_STEP);
   const [unfolded, setUnfolded] = useState("");
   const [explained, setExplained] = useState(/** @type {Task | null} */ (null));
-  if (!slots.length) return html`<p class="quiet">This service has no tasks.</p>`;
-  // If not all slots fit, those with problems must be among the ones that are shown.
+  // Slots with problems come first, so that they are on the first page.
   const isFine = (slot) => Number(!slot.failure && isRunning(slot.current));
-  const shown =
-    slots.length > limit ? slots.toSorted((a, b) => isFine(a) - isFine(b)).slice(0, limit) : slots;
-  const actions = { onLogs, onTerminal, onExplain: setExplained };
+  const rows = slots
+    .toSorted((a, b) => isFine(a) - isFine(b))
+    .flatMap((slot) => [
+      { id: slot.key, slot, task: slot.current, error: slot.current.error || slot.failure?.error },
+      ...slot.tasks
+        .filter((task) => unfolded === slot.key && task !== slot.current)
+        .map((task) => ({ id: task.id, task, error: task.error })),
+    ]);
+  const nameSlot = ({ key, current, tasks }) => html`
+    ${nameOfTask(current)}
+    ${
+      tasks.length > 1 &&
+      html`<button class="link" aria-expanded=${unfolded === key} onClick=${() => setUnfolded(unfolded === key ? "" : key)}>${tasks.length - 1} earlier</button>`
+    }
+  `;
+  const columns = [
+    {
+      title: "Slot",
+      width: "20%",
+      cell: ({ slot, task }) =>
+        slot ? nameSlot(slot) : html`<span class="earlier">revision ${task.revision}</span>`,
+    },
+    { title: "State", width: "11%", cell: ({ task }) => html`<${TaskState} task=${task} />` },
+    { title: "Node", width: "12%", cell: ({ task }) => html`<${NodeLink} id=${task.nodeId} />` },
+    { title: "Changed", width: "10%", cell: ({ task }) => ago(task.changedAt || task.createdAt) },
+    { title: "Last error", cell: ({ error }) => error },
+    {
+      title: "Actions",
+      width: "290px",
+      cell: ({ task }) =>
+        html`<${Actions} task=${task} onLogs=${onLogs} onTerminal=${onTerminal} onExplain=${setExplained} />`,
+    },
+  ];
   return html`
-    <div class="table-view whole">
-      <table class="slots">
-        <thead><tr>
-          <th style="width: 18%">Slot</th><th style="width: 11%">State</th><th style="width: 13%">Node</th>
-          <th style="width: 10%">Changed</th><th>Last error</th><th style="width: 290px">Actions</th>
-        </tr></thead>
-        ${shown.map(
-          ({ key, current, tasks, failure }) => html`
-          <tbody key=${key}>
-            <${Row} task=${current} error=${current.error || failure?.error} ...${actions}>
-              ${nameOfTask(current)}
-              ${
-                tasks.length > 1 &&
-                html`<button class="link" aria-expanded=${unfolded === key}
-                onClick=${() => setUnfolded(unfolded === key ? "" : key)}>${tasks.length - 1} earlier</button>`
-              }
-            <//>
-            ${
-              unfolded === key &&
-              tasks
-                .filter((task) => task !== current)
-                .map(
-                  (task) => html`
-              <${Row} key=${task.id} task=${task} error=${task.error} ...${actions}><span class="earlier">revision ${task.revision}</span><//>`,
-                )
-            }
-          </tbody>`,
-        )}
-      </table>
-    </div>
-    ${slots.length > limit && html`<button onClick=${() => setLimit(limit + SLOTS_PER_STEP)}>Show more of the ${slots.length} slots</button>`}
+    <${Table} label="Slots" columns=${columns} rows=${rows} empty="This service has no tasks." />
     ${explained && html`<${Explanation} task=${explained} onClose=${() => setExplained(null)} />`}
   `;
 }
 
-function Row({ task, error, onLogs, onTerminal, onExplain, children }) {
+function Actions({ task, onLogs, onTerminal, onExplain }) {
   const button = (text, onClick) =>
     html`<button class="small" aria-label="${text} ${nameOfTask(task)}" onClick=${() => onClick(task)}>${text}</button>`;
-  return html`
-    <tr>
-      <td>${children}</td>
-      <td><${TaskState} task=${task} /></td>
-      <td><${NodeLink} id=${task.nodeId} /></td>
-      <td>${ago(task.changedAt || task.createdAt)}</td>
-      <td class="error" title=${error}>${error}</td>
-      <td class="actions">
-        ${isOwn(task.serviceId) && task.nodeId && button("Logs", onLogs)}
-        ${canChange(task.serviceId) && isRunning(task) && button("Terminal", onTerminal)}
-        ${isOwn(task.serviceId) && button(task.nodeId ? "Why here?" : "Why no node?", onExplain)}
-      </td>
-    </tr>
-  `;
+  return [
+    isOwn(task.serviceId) && task.nodeId && button("Logs", onLogs),
+    canChange(task.serviceId) && isRunning(task) && button("Terminal", onTerminal),
+    isOwn(task.serviceId) && button(task.nodeId ? "Why here?" : "Why no node?", onExplain),
+  ];
 }
 
 /** @param {{task: Task, onClose(): void}} props */
@@ -95,13 +83,14 @@ function Explanation({ task, onClose }) {
 
 /** The reasons why nodes can't run a task. Nodes with the same reason share a line. */
 export function Refusals({ refusals }) {
-  const namesByReason = new Map();
-  for (const { hostname, reason } of refusals)
-    namesByReason.set(reason, [...(namesByReason.get(reason) ?? []), hostname]);
-  const listNames = (names) =>
-    names.slice(0, 3).join(", ") + (names.length > 3 ? ` and ${names.length - 3} more` : "");
+  const groups = [...Map.groupBy(refusals, (refusal) => refusal.reason)].slice(0, 10);
+  const listNames = (group) =>
+    listWords(
+      group.map((refusal) => refusal.hostname),
+      3,
+    );
   return (
     refusals.length > 0 &&
-    html`<ul>${[...namesByReason].slice(0, 10).map(([reason, names]) => html`<li>${listNames(names)}: ${reason}</li>`)}</ul>`
+    html`<ul>${groups.map(([reason, group]) => html`<li>${listNames(group)}: ${reason}</li>`)}</ul>`
   );
 }

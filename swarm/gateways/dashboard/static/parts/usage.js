@@ -1,7 +1,7 @@
 // The real use of CPU, memory and disk (decision 71). The chart library is loaded for the first chart.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { bytes } from "../format.js";
+import { bytes, cores } from "../format.js";
 import { html } from "../hooks.js";
 import { ask } from "../socket.js";
 
@@ -13,8 +13,6 @@ const CHART_HEIGHT = 64;
 
 /** @typedef {{cpu: number, memory: number, disk: number, cpuMax?: number, memoryMax?: number, diskMax?: number}} Usage */
 /** @typedef {(number | null)[]} Points The newest point comes first, and null is a gap. */
-
-const cores = (value) => String(Number(value.toFixed(value < 1 ? 2 : 1)));
 
 // A chart without a capacity reaches at least `topMin`, so that an idle service's noise stays flat.
 const RESOURCES = [

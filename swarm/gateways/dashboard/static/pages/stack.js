@@ -1,0 +1,75 @@
+// One stack: its addresses, canaries, services, jobs, volumes and releases.
+
+import { addressesOf, statusOf } from "../applications.js";
+import { html, navigate } from "../hooks.js";
+import { AddressLinks, Badge, NotFound, Problems, ServiceLink, Summary } from "../parts/basics.js";
+import { Canaries } from "../parts/canaries.js";
+import { Releases } from "../parts/history.js";
+import { Job } from "../parts/job.js";
+import { Table } from "../parts/table.js";
+import { UsageCharts } from "../parts/usage.js";
+import { date, sentence } from "../format.js";
+import { canChangeStack, cluster, isOwnStack, now, pathOfStack, servicesOfStack } from "../store.js";
+import { listServices, SERVICE_COLUMNS } from "./services.js";
+import { VolumesOf } from "./volumes.js";
+
+// One call can sum up the usage of this many services.
+const MEASURED_MAX = 100;
+
+const ADDRESS_COLUMNS = [
+  { title: "Address", width: "34%", cell: (address) => html`<${AddressLinks} addresses=${[address]} />` },
+  { title: "Service", width: "20%", cell: ({ service }) => html`<${ServiceLink} service=${service} />` },
+  { title: "Certificate", cell: ({ domain }) => domain && html`<${Certificate} domain=${domain} />` },
+];
+
+export function StackPage({ name }) {
+  const services = servicesOfStack(name);
+  if (!services.length) return html`<${NotFound} name=${name} />`;
+  const status = statusOf(services),
+    ids = services.map((service) => service.id);
+  const addresses = addressesOf(services).map((address, id) => ({ ...address, id }));
+  const jobs = services.filter((service) => service.job);
+  // A canary has its own box, with its buttons.
+  const problems = (cluster.problems ?? []).filter(
+    (problem) => ids.includes(problem.subjectId) && !problem.id.startsWith("canary:"),
+  );
+  return html`
+    <div class="heading">
+      <h1>${name}</h1>
+      ${isOwnStack(name) && html`<a href="${pathOfStack(name)}/logs">Logs</a>`}
+      ${isOwnStack(name) && cluster.user.hasAudit && html`<a href="/audit?stack=${encodeURIComponent(name)}">Audit log</a>`}
+      ${canChangeStack(name) && html`<button onClick=${() => navigate(`${pathOfStack(name)}/edit`)}>Edit</button>`}
+    </div>
+    <${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />
+    <${Canaries} services=${services} stack=${name} />
+    ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} /></section>`}
+    <section>
+      <h2>Addresses</h2>
+      <${Table} label="Addresses" columns=${ADDRESS_COLUMNS} rows=${addresses} empty="This stack publishes no port and has no domain." />
+    </section>
+    <section>
+      <h2>Services</h2>
+      <${Table} label="Services" columns=${SERVICE_COLUMNS} rows=${listServices(services)} usageOf="services" />
+      ${ids.length <= MEASURED_MAX && html`<${UsageCharts} services=${ids} />`}
+    </section>
+    ${jobs.length > 0 && html`<section><h2>Scheduled jobs</h2>${jobs.map((job) => html`<${Job} key=${job.id} service=${job} />`)}</section>`}
+    <${VolumesOf} services=${services} stack=${name} />
+    ${
+      isOwnStack(name)
+        ? html`<section><${Releases} stack=${name} services=${services} /></section>`
+        : html`<p class="quiet">Only admins and the users of this stack see its errors, logs and releases.</p>`
+    }
+  `;
+}
+
+function Certificate({ domain }) {
+  const found = [...cluster.configs.values()].find((one) => one.certificate?.domain === domain)?.certificate;
+  if (!found) return html`<span class="quiet">The cluster has ordered no certificate for this domain.</span>`;
+  const { validUntil, remark } = found;
+  const isOrdering = remark.startsWith("Ordering");
+  const [level, word] =
+    validUntil > now()
+      ? [remark && !isOrdering ? "busy" : "good", `Valid until ${date(validUntil)}`]
+      : [isOrdering ? "busy" : "bad", validUntil ? `Expired on ${date(validUntil)}` : "None yet"];
+  return html`<${Badge} level=${level}>${word}<//> ${remark && sentence(remark)}`;
+}

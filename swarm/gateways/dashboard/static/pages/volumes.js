@@ -1,0 +1,112 @@
+// The volumes of all nodes, with their sizes, their users and their last backups.
+
+import { ago, bytes } from "../format.js";
+import { html, useList } from "../hooks.js";
+import { Badge, NodeLink, Notices, UsedBy } from "../parts/basics.js";
+import { ChangeButton } from "../parts/plan.js";
+import { Table, TablePage } from "../parts/table.js";
+import { canChangeStack, cluster, isDown, isOwn, isOwnStack, specOfService } from "../store.js";
+
+const ACTIVITY_BY_TRANSFER = { backup: "being backed up", restore: "being restored", move: "moving" };
+
+const COLUMNS = [
+  { title: "Name", width: "19%", value: (volume) => volume.shortName },
+  {
+    title: "Node",
+    width: "11%",
+    value: (volume) => volume.hostname,
+    cell: ({ nodeId, hostname }) =>
+      cluster.nodes.has(nodeId) ? html`<${NodeLink} id=${nodeId} />` : hostname,
+  },
+  {
+    title: "State",
+    width: "14%",
+    value: (volume) => describeState(volume)[1],
+    cell: (volume) => html`<${Badge} level=${describeState(volume)[0]}>${describeState(volume)[1]}<//>`,
+  },
+  {
+    title: "Size",
+    width: "9%",
+    value: (volume) => volume.bytes ?? -1,
+    cell: describeSize,
+  },
+  {
+    title: "Used by",
+    width: "16%",
+    value: (volume) => volume.users.map((service) => service.name).join(" "),
+    cell: (volume) => html`<${UsedBy} services=${volume.users} isComplete=${isOwnStack(volume.stack)} />`,
+  },
+  {
+    title: "Last backup",
+    value: (volume) => -volume.backupAt,
+    cell: (volume) => html`<${Backup} volume=${volume} />`,
+  },
+];
+
+export function VolumesPage() {
+  const { rows, notices } = useVolumes();
+  return html`<${TablePage} label="Volumes" columns=${COLUMNS} rows=${rows} notices=${notices} empty="There are no volumes." />`;
+}
+
+/** The volumes that the services use, and those that belong to `stack`. */
+export function VolumesOf({ services, stack = "" }) {
+  const { rows = [], notices } = useVolumes();
+  const own = rows.filter(
+    (one) => (stack && one.stack === stack) || one.users.some((user) => services.includes(user)),
+  );
+  if (!own.length) return null;
+  return html`
+    <section>
+      <h2>Volumes</h2>
+      <${Notices} texts=${notices} />
+      <${Table} label="Volumes" columns=${COLUMNS} rows=${own} />
+    </section>
+  `;
+}
+
+function useVolumes() {
+  const { answer, error } = useList("Volumes");
+  const notices = [error, ...(answer?.warnings ?? [])];
+  if (!answer) return { notices };
+  // A task names the very volume that it has. A spec names volumes on any node, and also shared ones.
+  const mounts = [...cluster.tasks.values()].flatMap((task) =>
+    task.volumes.map((name) => ({ key: `${name}@${task.nodeId}`, serviceId: task.serviceId })),
+  );
+  for (const service of cluster.services.values())
+    mounts.push(...specOfService(service).uses.map((key) => ({ key, serviceId: service.id })));
+  const mountsByKey = Map.groupBy(mounts, (mount) => mount.key);
+  const rows = answer.volumes.map((volume) => {
+    const found = [volume, ...(mountsByKey.get(volume.id) ?? []), ...(mountsByKey.get(volume.name) ?? [])];
+    const ids = volume.status.includes("abandoned") ? [] : new Set(found.map((one) => one.serviceId));
+    const users = [...ids].map((id) => cluster.services.get(id)).filter(Boolean);
+    return { ...volume, users, transfer: answer.transfers[volume.id] };
+  });
+  return { rows, notices };
+}
+
+// A node that is down can't tell the size, and a volume with very many files isn't measured.
+function describeSize({ bytes: size, backupBytes }) {
+  if (size !== null) return bytes(size);
+  return html`<span class="quiet">${backupBytes ? `${bytes(backupBytes)} in its backup` : "unknown"}</span>`;
+}
+
+function describeState({ status, isLost, nodeId, transfer, users }) {
+  if (transfer) return ["busy", ACTIVITY_BY_TRANSFER[transfer]];
+  if (status) return [isLost ? "bad" : "ended", status];
+  if (!nodeId) return ["ended", "on no node yet"];
+  return users.length ? ["good", "in use"] : ["ended", "unused"];
+}
+
+function Backup({ volume }) {
+  const { name, nodeId, stack, users, backupAt, backupTarget, backupError } = volume;
+  if (!isOwnStack(stack) && !users.some((service) => isOwn(service.id)))
+    return html`<span class="quiet">hidden</span>`;
+  const isWanted = users.some((service) => specOfService(service).backupTarget);
+  const level = backupError ? "bad" : backupAt ? "good" : isWanted ? "busy" : "ended";
+  const canStart = isWanted && canChangeStack(stack) && !isDown(nodeId) && !volume.transfer;
+  return html`
+    <${Badge} level=${level}>${backupAt ? `${ago(backupAt)} to ${backupTarget}` : "never"}<//>${" "}
+    ${canStart && html`<${ChangeButton} class="small" title="Back up ${volume.shortName}" change=${{ kind: "backup", name, node: nodeId }}>Back up now<//>`}
+    ${backupError && html`<p>${backupError}</p>`}
+  `;
+}
