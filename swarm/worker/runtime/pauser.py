@@ -23,6 +23,9 @@ from pathlib import Path
 _ENGINE_TIMEOUT_S = 60.0
 _RESUME_S = 0.25  # An engine usually needs a tenth of this.
 _ERROR_LENGTH_MAX = 300
+# On cgroup v1, runc gives up if a busy process doesn't freeze in time. It then thaws the others.
+_FREEZE_TIMED_OUT = "unable to freeze"
+_PAUSE_ATTEMPTS = 5
 
 Engine = list[str] | str
 
@@ -73,6 +76,9 @@ def _print_line(**fields: object) -> None:
 
 
 def _pause(engine: Engine, container: str) -> str:
+    for _ in range(_PAUSE_ATTEMPTS - 1):
+        if _FREEZE_TIMED_OUT not in (error := _ask_engine(engine, container, "pause", "pause")):
+            return error
     return _ask_engine(engine, container, "pause", "pause")
 
 
