@@ -1,13 +1,13 @@
 """Write deployed services as a Compose file, for a person to read and edit.
 
-The file leaves out defaults, digests and a few rare settings, which `apply_edits` in
-swarm/model/messages.py keeps. Networks, secrets and configs appear as external.
+The file leaves out defaults, digests and a few rare settings, which edits.py keeps.
+Networks, secrets and configs appear as external.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
 from swarm import api
@@ -22,6 +22,7 @@ from swarm.model.stacks import (
     DEFAULT_NETWORK,
     is_internal_label,
     short_name,
+    stack_of,
 )
 from swarm.model.units import format_cpus, format_duration
 from swarm.model.volumes import is_named_volume
@@ -35,9 +36,9 @@ _MIB = 1 << 20
 _FILE_MODE = 0o444
 
 
-def export_stack(name: str, specs: Iterable[api.ServiceSpec]) -> str:
+def export_stack(name: str, specs: Sequence[api.ServiceSpec]) -> str:
     """Return the YAML text for a stack's services. Their names must begin with the stack's name."""
-    writer = _Writer(name)
+    writer = _Writer(name, {spec.annotations.name for spec in specs})
     services = {short_name(name, s.annotations.name): writer.write_service(s) for s in specs}
     return dump_plain(_escape_dollars({"services": services} | _section(**writer.declared)))
 
@@ -45,8 +46,9 @@ def export_stack(name: str, specs: Iterable[api.ServiceSpec]) -> str:
 class _Writer:
     """Writes services, and collects the top-level declarations that they need."""
 
-    def __init__(self, stack: str) -> None:
+    def __init__(self, stack: str, service_names: Collection[str]) -> None:
         self._stack = stack
+        self._service_names = service_names
         self.declared: dict[str, _Section] = {
             section: {} for section in ("networks", "volumes", "secrets", "configs")
         }
@@ -67,11 +69,14 @@ class _Writer:
                     "condition": _CONDITION_NAMES[one.condition]
                 }
                 for one in spec.depends_on
-                if one.service_name.startswith(f"{self._stack}_")
+                # A stack file ignores the condition service_started.
+                if one.service_name in self._service_names
+                and one.condition != api.DEPENDENCY_CONDITION_STARTED
             },
             logging=_section(
                 driver=spec.task.log_driver.name, options=_sort(spec.task.log_driver.options)
             ),
+            memswap_limit=_write_swap_limit(spec.task.resources),
             deploy=_write_deploy(spec),
         )
 
@@ -124,7 +129,7 @@ class _Writer:
 
     def _declare_volume(self, mount: api.Mount) -> str:
         name, labels = mount.source, mount.volume_labels
-        if not (labels or mount.volume_options):
+        if stack_of(labels) != self._stack and not mount.volume_options:
             return self._declare("volumes", name, external=True)
         return self._declare(
             "volumes",
@@ -152,6 +157,7 @@ def _write_container(container: api.ContainerSpec) -> _Section:
     has_grace = grace_ns != _DEFAULTS.task.container.stop_grace_period_ns
     hosts = (line.split() for line in container.hosts)
     privileges = format_security_options(container.privileges)
+    has_profile = container.privileges.seccomp_mode == "custom"
     return _section(
         image=container.image.partition("@")[0],
         entrypoint=list(container.command),
@@ -178,7 +184,9 @@ def _write_container(container: api.ContainerSpec) -> _Section:
         cap_add=list(container.capability_add),
         cap_drop=list(container.capability_drop),
         # A custom profile would have to be a file.
-        security_opt=[option for option in privileges if not option.startswith("seccomp={")],
+        security_opt=[
+            option for option in privileges if not (has_profile and "seccomp=" in option)
+        ],
         privileged=container.privileged,
         pid=container.host_pid and "host",
         ipc=container.host_ipc and "host",
@@ -244,6 +252,12 @@ def _write_deploy(spec: api.ServiceSpec) -> _Section:
         update_config=_write_changed(_write_update, spec.update, _DEFAULTS.update),
         rollback_config=_write_changed(_write_update, spec.rollback, _DEFAULTS.rollback),
     )
+
+
+def _write_swap_limit(resources: api.ResourceRequirements) -> int:
+    if not resources.HasField("swap_bytes"):
+        return 0
+    return -1 if resources.swap_bytes < 0 else resources.limits.memory_bytes + resources.swap_bytes
 
 
 def _write_amounts(amounts: api.Resources) -> _Section:

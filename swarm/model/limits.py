@@ -121,6 +121,7 @@ TASKS_MAX = 350_000
 TASKS_PER_NODE_MAX = 2_000
 # One call for the usage history asks at most this many nodes.
 USAGE_NODES_PER_CALL_MAX = 100
+USAGE_SERVICES_PER_CALL_MAX = 100
 # A manager keeps each node's usage history for a few seconds, and asks no node while it has this
 # many. That bounds its work however many dashboards are open.
 USAGE_REPORTS_MAX = 200
@@ -361,7 +362,7 @@ FROM_USER = FieldLimits(
         "DeployStackRequest.configs": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.networks": NETWORKS_PER_STACK_MAX,
         "GetUsageRequest.node_ids": USAGE_NODES_PER_CALL_MAX,
-        "GetUsageRequest.service_ids": OBJECTS_PER_STACK_MAX,
+        "GetUsageRequest.service_ids": USAGE_SERVICES_PER_CALL_MAX,
         # A client looks up one image for each service of a stack.
         "ResolveImagesRequest.queries": OBJECTS_PER_STACK_MAX,
     },

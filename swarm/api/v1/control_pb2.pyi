@@ -2433,7 +2433,7 @@ class DeployStackRequest(_message.Message):
 
     @_builtins.property
     def unselected_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The short names of the file's services that the user hasn't selected. They only cause warnings."""
+        """The short names of the file's services that the user hasn't selected. `prune` spares them."""
 
     def __init__(
         self,

@@ -135,8 +135,10 @@ def _edit_stack(client: Client, asked: Json) -> Change:
     before = definitions.read_pasted_stack(asked["name"], asked["loadedText"])
     after = definitions.read_pasted_stack(asked["name"], asked["text"])
     stack = definitions.edit_stack(deployed, before, after)
-    warnings = definitions.pin_edited_images(client, stack.services, deployed)
-    return _plan_deployment(client, stack, warnings, prune=not set(deployed) <= set(stack.names))
+    warnings = definitions.finish_edits(client, stack.services, deployed)
+    return _plan_deployment(
+        client, stack, warnings, prune=not set(before.names) <= set(after.names)
+    )
 
 
 def _refuse_viewer(client: Client) -> None:

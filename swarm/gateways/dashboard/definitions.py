@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -13,13 +13,14 @@ from swarm.client.operations.digests import pin_images, pin_new_image
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.dialect import Dialect
+from swarm.compose.edits import apply_edits
 from swarm.compose.errors import ComposeError
 from swarm.compose.export import export_stack
 from swarm.compose.loader import Loader
 from swarm.compose.stack import Stack
-from swarm.model.defaults import with_defaults
-from swarm.model.messages import apply_edits, copy_with
-from swarm.model.stacks import ONE_OFF_OF_LABEL
+from swarm.model.autoscaling import warn_of_ignored_count
+from swarm.model.messages import copy_with
+from swarm.model.stacks import ONE_OFF_OF_LABEL, short_name
 
 # A pasted Compose file is in no folder. Its relative paths are resolved against this made-up one.
 _FOLDER = "/pasted"
@@ -51,51 +52,64 @@ def write_definition(stack: str, deployed: _Specs) -> str:
 
 
 def edit_stack(deployed: _Specs, before: Stack, after: Stack) -> Stack:
-    """Return the deployed services, with the edits that lead from `before` to `after`.
+    """Return a stack with only the services that the edits from `before` to `after` change.
 
-    Everything else stays, even if the files don't show it or somebody has changed it meanwhile.
+    The others are `unselected`, because deploying them would repeat their failed runs and resume
+    their paused updates. Raise SwarmError if somebody has removed an edited service meanwhile.
     """
     old_by_name = {spec.annotations.name: spec for spec in before.services}
-    specs: list[api.ServiceSpec] = []
+    removed = old_by_name.keys() - after.names
+    spec_by_name = {name: copy_with(spec) for name, spec in deployed.items() if name not in removed}
     for new in after.services:
         name = new.annotations.name
-        if name in old_by_name and name in deployed:
-            specs.append(_without_file_ids(deployed[name]))
-            apply_edits(specs[-1], with_defaults(old_by_name[name]), with_defaults(new))
-        else:
-            specs.append(new)
-    specs += [spec for name, spec in deployed.items() if name not in (*old_by_name, *after.names)]
+        if name not in old_by_name:
+            spec_by_name[name] = new
+        elif name in deployed:
+            spec_by_name[name] = apply_edits(deployed[name], old_by_name[name], new)
+        elif new != old_by_name[name]:
+            raise SwarmError(f"Somebody has removed service {name} meanwhile. Reload the page.")
+    new_files = {file.annotations.name for file in (*after.secrets, *after.configs)}
+    edited: list[api.ServiceSpec] = []
+    for name, spec in spec_by_name.items():
+        _forget_ids(spec.task.container, new_files)
+        if spec != deployed.get(name) or any(d.service_name in removed for d in spec.depends_on):
+            kept = [needed for needed in spec.depends_on if needed.service_name in spec_by_name]
+            spec.ClearField("depends_on")
+            spec.depends_on.extend(kept)
+            edited.append(spec)
+    others = spec_by_name.keys() - {spec.annotations.name for spec in edited}
     old_notes = {note.text for note in before.notes}
     return replace(
         after,
-        services=specs,
+        services=edited,
+        unselected=tuple(short_name(after.name, name) for name in sorted(others)),
         networks=[network for network in after.networks if network not in before.networks],
         notes=[note for note in after.notes if note.text not in old_notes],
     )
 
 
-def pin_edited_images(
-    client: Client, specs: Iterable[api.ServiceSpec], deployed: _Specs
-) -> list[str]:
-    """Pin the images of new services and the images that were edited. Return the warnings."""
+def finish_edits(client: Client, specs: Iterable[api.ServiceSpec], deployed: _Specs) -> list[str]:
+    """Pin the images of new services and the images that were edited. Return all warnings."""
     warnings: list[str] = []
     for spec in specs:
         old = deployed.get(spec.annotations.name)
         if old is None:
             warnings += pin_images(client, [spec], {}, None)
-        elif old.task.container.image != spec.task.container.image:
+            continue
+        warnings += warn_of_ignored_count(spec, old.replicated.replicas)
+        if old.task.container.image != spec.task.container.image:
             warnings += pin_new_image(client, spec, old, None)
     return warnings
 
 
-def _without_file_ids(spec: api.ServiceSpec) -> api.ServiceSpec:
-    """Return a copy that names its secrets and configs, so that it gets their new versions."""
-    copy = copy_with(spec)
-    for secret in copy.task.container.secrets:
-        secret.ClearField("secret_id")
-    for config in copy.task.container.configs:
-        config.ClearField("config_id")
-    return copy
+def _forget_ids(container: api.ContainerSpec, names: Collection[str]) -> None:
+    """Refer to these secrets and configs only by name, so that their new versions are found."""
+    for secret in container.secrets:
+        if secret.secret_name in names:
+            secret.ClearField("secret_id")
+    for config in container.configs:
+        if config.config_name in names:
+            config.ClearField("config_id")
 
 
 def read_pasted_stack(name: str, text: str) -> Stack:

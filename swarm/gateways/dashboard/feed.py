@@ -54,7 +54,7 @@ class Feed:
         self._client = client.clone(acts_as=visitor)
         self._visitor = visitor
         self._endpoint = client.endpoints[0]
-        self.shared = SharedAnswers()
+        self.shared = SharedAnswers(self._client)
         self._mirror = Mirror()
         self._backlogs: set[_Backlog] = set()
         # Each entry is a time in Unix milliseconds, and the node that has led since then.
@@ -120,7 +120,7 @@ class Feed:
     async def _watch_store(self, client: Client) -> None:
         # If the person's rights change, the manager ends all streams, and we get here again.
         answer = await call_in_thread(client.users.get_caller)
-        self.shared.forget_answers()
+        self.shared = SharedAnswers(client)
         self._mirror.put_row("cluster", "user", caller_row(answer.user))
         self._mirror.begin_listing()
         request = api.WatchRequest(tables=WATCHED_TABLES)

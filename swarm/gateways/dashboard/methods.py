@@ -9,6 +9,7 @@ import math
 import queue
 import secrets
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import NamedTuple
 
 from google.protobuf.json_format import MessageToDict, ParseDict
@@ -28,7 +29,7 @@ from swarm.gateways.dashboard.rows import (
     user_row,
     volume_row,
 )
-from swarm.gateways.dashboard.threads import SharedAnswers
+from swarm.gateways.dashboard.threads import Question, SharedAnswers
 from swarm.model.docker.json_values import Json
 from swarm.model.transfers import has_ended, kind_name
 from swarm.model.units import NS_PER_MS
@@ -162,26 +163,25 @@ def _load_definition(call: Call) -> Iterator[Json]:
     yield {"text": write_definition(stack, read_deployed_specs(call.client, stack))}
 
 
-def _list_volumes(call: Call) -> Iterator[Json]:
-    def ask_nodes() -> Json:
-        volumes, warnings = list_volumes(call.client)
-        running = (view.transfer for view in call.client.transfers.list())
-        activity_by_volume = {
-            f"{name}@{transfer.node_id}": kind_name(transfer)
-            for transfer in running
-            if not has_ended(transfer)
-            for name in transfer.volumes
-        }
-        rows = list(map(volume_row, volumes))
-        return {"volumes": rows, "transfers": activity_by_volume, "warnings": warnings}
-
-    yield call.shared.get_answer("volumes", ask_nodes)
+def _list_volumes(client: Client) -> Json:
+    volumes, warnings = list_volumes(client)
+    transfers = (view.transfer for view in client.transfers.list())
+    kind_by_volume = {
+        f"{name}@{transfer.node_id}": kind_name(transfer)
+        for transfer in transfers
+        if not has_ended(transfer)
+        for name in transfer.volumes
+    }
+    rows = list(map(volume_row, volumes))
+    return {"volumes": rows, "transfers": kind_by_volume, "warnings": warnings}
 
 
-def _list_images(call: Call) -> Iterator[Json]:
-    yield call.shared.get_answer(
-        "images", lambda: {"images": list(map(image_row, call.client.images.list()))}
-    )
+def _list_images(client: Client) -> Json:
+    return {"images": list(map(image_row, client.images.list()))}
+
+
+def _share_answer(question: Question, call: Call) -> Iterator[Json]:
+    yield call.shared.get_answer(question)
 
 
 def _list_users(call: Call) -> Iterator[Json]:
@@ -216,8 +216,8 @@ METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
     "History": _list_history,
     "Releases": _list_releases,
     "Definition": _load_definition,
-    "Volumes": _list_volumes,
-    "Images": _list_images,
+    "Volumes": partial(_share_answer, _list_volumes),
+    "Images": partial(_share_answer, _list_images),
     "Users": _list_users,
     "ServiceLogs": _follow_logs,
     "Attach": _attach,

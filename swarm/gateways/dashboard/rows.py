@@ -349,6 +349,7 @@ def _task_row(task: api.Task) -> tuple[object, ...]:
         streak.failures,
         streak.since_ns // NS_PER_MS,
         task.run,
+        task.status.container.health == "unhealthy",
         *(volume.name for volume in task.volumes),
     )
 

@@ -9,9 +9,11 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from swarm.client import Client
 from swarm.model.docker.json_values import Json
 
 Item = TypeVar("Item")
+Question = Callable[[Client], Json]
 
 # A shared answer is used for at least this long, and for ten times as long as it took to get.
 _SHARED_S_MIN = 2.0
@@ -20,25 +22,26 @@ _SHARED_FACTOR = 10
 
 
 class SharedAnswers:
-    """Lets a person's tabs share expensive answers, so that no visitor keeps all nodes busy."""
+    """Lets a person's tabs share expensive answers, so that no visitor keeps all nodes busy.
 
-    def __init__(self) -> None:
+    `client` must not be a tab's own, or a visitor could cancel each call before it is remembered.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
         self._lock = threading.Lock()
         # Maps a question to its answer, and to the monotonic time at which that expires.
-        self._answer_by_question: dict[str, tuple[Json, float]] = {}
+        self._answer_by_question: dict[Question, tuple[Json, float]] = {}
 
-    def get_answer(self, question: str, ask: Callable[[], Json]) -> Json:
-        """Return a recent answer, or else call `ask`. This blocks."""
+    def get_answer(self, question: Question) -> Json:
+        """Return a recent answer, or else ask the managers. This blocks."""
         with self._lock:
             answer, expires_at = self._answer_by_question.get(question, ({}, 0.0))
             if (began := time.monotonic()) >= expires_at:
-                answer, ended = ask(), time.monotonic()
+                answer, ended = question(self._client), time.monotonic()
                 lasts_s = min(max(_SHARED_FACTOR * (ended - began), _SHARED_S_MIN), _SHARED_S_MAX)
                 self._answer_by_question[question] = answer, ended + lasts_s
             return answer
-
-    def forget_answers(self) -> None:
-        self._answer_by_question = {}
 
 
 async def call_in_thread(call: Callable[[], Item]) -> Item:

@@ -67,6 +67,7 @@ class ProblemMonitor:
             self._drill = drill
             self._tracker.record_drill(self._manager.store, drill.losses, time.time_ns())
         except InvalidRequest as error:
+            self._drill = None
             log.info("the drill was left out: %s", error)
         finally:
             pause_s = _DRILL_PAUSE_FACTOR * (time.monotonic() - began)

@@ -80,18 +80,22 @@ class VolumeSizes:
         return self._size_by_name.get(name, _UNMEASURED)
 
     async def _walk_volume(self, name: str, on_disk: Collection[str]) -> _Size:
-        volume = await self._volumes.inspect(name)
-        began_s, size_bytes = self._clock(), None
-        # A volume with options is a mount of something else, such as a folder of the machine.
-        if name in on_disk and not volume.options:
-            folder, is_unwanted = Path(volume.mountpoint), threading.Event()
-            try:
-                size_bytes = await asyncio.to_thread(self._measure_folder, folder, is_unwanted)
-            finally:
-                is_unwanted.set()  # The agent can't exit while the thread runs.
+        began_s, size_bytes = self._clock(), math.nan
+        with suppress(RuntimeFailed, RuntimeRefused, OSError):
+            volume = await self._volumes.inspect(name)
+            # A volume with options is a mount of something else, such as a folder of the machine.
+            is_own = name in on_disk and not volume.options
+            size_bytes = await self._measure_in_thread(Path(volume.mountpoint)) if is_own else None
         doubled_s = min(2 * self._get_size(name).interval_s, _USUAL_INTERVAL_S)
         interval_s = max(doubled_s, (self._clock() - began_s) / _WALK_SHARE)
         return _Size(size_bytes, began_s + interval_s, interval_s)
+
+    async def _measure_in_thread(self, folder: Path) -> float:
+        is_unwanted = threading.Event()
+        try:
+            return await asyncio.to_thread(self._measure_folder, folder, is_unwanted)
+        finally:
+            is_unwanted.set()  # The agent can't exit while the thread runs.
 
     def _measure_folder(self, folder: Path, is_unwanted: threading.Event) -> float:
         """Return a folder's bytes, or NaN if the agent may not read it or it has too many files."""

@@ -61,6 +61,6 @@ def test_thousand_nodes_can_be_pointed_at_and_listed(open_dashboard, tmp_path):
         page.get_by_role("link", name="Nodes").click()
         expect(page.get_by_role("table")).to_have_attribute("aria-rowcount", "1001")
         assert page.get_by_role("row").count() <= 61
-        page.get_by_role("link", name="node-0", exact=True).press("End")
+        page.get_by_role("link", name="node-0", exact=True).first.press("End")
         expect(page.get_by_role("link", name="node-999")).to_be_focused()
         expect(page.get_by_role("link", name="node-999")).to_be_in_viewport()

@@ -45,7 +45,7 @@ export function statusOf(/** @type {Service[]} */ services) {
   // A job or a migration is meant to end, so the application is up without it.
   const awaited = new Set(services.flatMap((service) => specOfService(service).awaits));
   const lasting = services.filter((one) => !awaited.has(one.name) && healthOfService(one).shouldRun);
-  const down = lasting.filter((one) => !healthOfService(one).running);
+  const down = lasting.filter((one) => !healthOfService(one).serves);
   const rank = (service) => RANK[healthOfService(service).level] - Number(down.includes(service));
   const unwell = services.filter((one) => rank(one) < RANK.good).sort((a, b) => rank(a) - rank(b));
   const clauses = unwell.map((one) => `${shortName(one)} ${describeState(one, down.includes(one))}`);
@@ -53,7 +53,9 @@ export function statusOf(/** @type {Service[]} */ services) {
   const text = unwell.length
     ? `${listWords(clauses, SERVICES_NAMED)}.`
     : `${count(running, "task")} ${running === 1 ? "is" : "are"} running.`;
-  if (down.some((one) => healthOfService(one).level === "bad"))
+  // A service that waits for a broken one won't start by itself.
+  const isBad = (service) => healthOfService(service).level === "bad";
+  if (down.some((one) => isBad(one) || (one.isHeld && services.some(isBad))))
     return { level: "bad", word: down.length < lasting.length ? "Partly down" : "Down", text };
   if (down.length) return { level: "busy", word: "Starting", text };
   const level = unwell.length ? "busy" : lasting.length ? "good" : "ended";
@@ -62,9 +64,9 @@ export function statusOf(/** @type {Service[]} */ services) {
 
 function describeState(/** @type {Service} */ service, isDown) {
   const { level, running, desired, shouldRun, failure } = healthOfService(service);
+  if (service.isHeld) return "waits for other services";
   if (isDown) return level === "bad" ? "is down" : "is starting";
   if (service.updateState.endsWith("paused")) return "has a paused update";
-  if (service.isHeld) return "waits for other services";
   if (failure || service.scheduleProblem) return "has failed";
   if (service.canary) return "has a canary";
   if (service.updateState === "updating") return "is being updated";

@@ -23,7 +23,7 @@ import {
  * @typedef {"bad" | "busy" | "good" | "ended"} Level
  * @typedef {{level: Level, text: string}} Health
  * @typedef {{key: string, current: Task, tasks: Task[], failure?: Task}} Slot Newest task first.
- * @typedef {Health & {running: number, desired: number, shouldRun: boolean, slots: Slot[], failure?: Task,
+ * @typedef {Health & {running: number, desired: number, shouldRun: boolean, serves: boolean, slots: Slot[], failure?: Task,
  *   remark?: string}} ServiceHealth
  */
 
@@ -64,17 +64,22 @@ function examineService(service) {
   const isStranded = slots.some(
     ({ current }) => isDesired(current) && current.nodeId && isDown(current.nodeId),
   );
+  const desired = spec.mode.startsWith("global") || service.isIdle ? wanted.length : replicas;
+  const failure = slots.find((slot) => slot.failure)?.failure;
+  // A service with an address is never meant to end. Others may do some work and exit.
+  const isServer = !spec.isContainer && service.ports.length + spec.urls.length > 0;
   const hasEnded =
     !wanted.length &&
     !isStranded &&
-    (spec.isContainer || slots.some((slot) => slot.current.state === "complete"));
-  const desired = spec.mode.startsWith("global") || service.isIdle ? wanted.length : replicas;
+    (spec.isContainer || (!isServer && slots.some((slot) => slot.current.state === "complete")));
+  const isWanted = desired > 0 || isStranded || (spec.mode === "global" && (isServer || Boolean(failure)));
   const counts = {
     running: wanted.filter(isRunning).length,
     desired,
-    shouldRun: (desired > 0 || isStranded) && !hasEnded && !spec.mode.endsWith("job"),
+    shouldRun: isWanted && !hasEnded && !spec.mode.endsWith("job"),
+    serves: wanted.some((task) => isRunning(task) && !task.isUnhealthy),
     slots,
-    failure: slots.find((slot) => slot.failure)?.failure,
+    failure,
   };
   // A container from `swarmctl run` that has ended needs no attention. Stopping it counts as a failure.
   if (spec.isContainer && hasEnded && !service.isHeld && !service.quarantine) {
@@ -86,8 +91,10 @@ function examineService(service) {
     };
   }
   const [level, text] =
-    findProblem(service, counts.failure, wanted) ??
-    (isStranded && !wanted.length ? ["bad", "No task runs, because its node is down."] : null) ??
+    findProblem(service, failure, wanted) ??
+    (counts.shouldRun && !wanted.length && !service.isHeld
+      ? explainAbsence(spec, slots, isStranded)
+      : null) ??
     describeProgress(service, counts, wanted);
   // The managers know of more problems, such as a release that was rolled back or a missing backup.
   const known = cluster.problems?.find((one) => one.subjectId === service.id && !OWN_JUDGEMENT.test(one.id));
@@ -134,6 +141,14 @@ function describeStreak(/** @type {Task} */ { failures, failingSince }) {
   return `${failures.toLocaleString("en")} times since ${day}${timeOfDay(failingSince).slice(0, 5)}, last `;
 }
 
+/** Say why a service that should run has no task. @returns {[Level, string] | undefined} */
+function explainAbsence(spec, slots, isStranded) {
+  if (isStranded) return ["bad", "No task runs, because its node is down."];
+  if (slots.some((slot) => slot.current.state === "complete"))
+    return ["bad", "Its tasks have exited, and aren't restarted."];
+  if (spec.mode === "global") return ["bad", "No node has a task of this service."];
+}
+
 /** @returns {[Level, string] | undefined} */
 function findProblem(
   /** @type {Service} */ service,
@@ -152,6 +167,8 @@ function findProblem(
     ];
   }
   if (isPaused) return ["bad", `${paused}, because a new task failed.`];
+  const unhealthy = wanted.find((task) => task.isUnhealthy);
+  if (unhealthy) return ["bad", `${nameOfTask(unhealthy)} fails its health check.`];
   const waiting = wanted.filter((task) => task.state === "pending" || !task.nodeId).length;
   if (waiting && service.pending) {
     return ["bad", sentence(`${count(waiting, "task")} can't be placed: ${service.pending}`)];
@@ -202,6 +219,7 @@ export function stateOfTask(/** @type {Task} */ task) {
   if (isTerminal(task)) return [hasFailed(task) ? "bad" : "ended", task.state];
   if (task.nodeId && isDown(task.nodeId)) return [isDesired(task) ? "bad" : "ended", "node down"];
   if (!isDesired(task)) return ["ended", "stopping"];
+  if (task.isUnhealthy) return ["bad", "unhealthy"];
   if (task.state === "running") return ["good", task.state];
   return task.failures ? ["bad", "restarting"] : ["busy", task.state];
 }

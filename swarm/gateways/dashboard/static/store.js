@@ -21,7 +21,7 @@ import { connect, open } from "./socket.js";
  *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,
  *   state: string, desiredState: string, createdAt: number, runningAt: number, changedAt: number,
- *   error: string, failures: number, failingSince: number, run: number, volumes: string[]}} Task
+ *   error: string, failures: number, failingSince: number, run: number, isUnhealthy: boolean, volumes: string[]}} Task
  * @typedef {{id: string, name: string, subnet: string, options: string[]}} Network
  * @typedef {{id: string, name: string, stack: string, createdAt: number, author: string, isOfCertificates: boolean,
  *   certificate: {domain: string, validUntil: number, remark: string} | null}} SecretOrConfig
@@ -301,6 +301,7 @@ function putTask(id, row, change) {
     failures,
     failingSince,
     run,
+    isUnhealthy,
     ...volumes
   ] = row;
   const task = {
@@ -318,6 +319,7 @@ function putTask(id, row, change) {
     failures,
     failingSince,
     run,
+    isUnhealthy,
     volumes,
   };
   cluster.tasks.set(id, task);

@@ -39,7 +39,13 @@ from swarm.model.networks import fixed_addresses_of
 from swarm.model.placeholders import select_checked_templates
 from swarm.model.restart import furthest_per_slot, has_run
 from swarm.model.settings import SCHEDULE, has_schedule
-from swarm.model.stacks import EMPTY_STACK_NAME, ONE_OFF_OF_LABEL, STACK_LABEL, STACK_NAME
+from swarm.model.stacks import (
+    EMPTY_STACK_NAME,
+    ONE_OFF_OF_LABEL,
+    STACK_LABEL,
+    STACK_NAME,
+    short_name,
+)
 from swarm.model.tasks import has_failed
 from swarm.model.updates import awaited_to_complete, is_paused
 
@@ -72,7 +78,8 @@ def deploy(
         # Remove old services first, because a renamed service may need their ports.
         wanted = {spec.annotations.name for spec in specs}
         for old in services_of(view, request.name):
-            if old.name not in wanted and not _is_running_one_off(view, old):
+            is_unselected = short_name(request.name, old.name) in request.unselected_services
+            if not (old.name in wanted or is_unselected or _is_running_one_off(view, old)):
                 work.remove_service(old)
     work.prepare_endpoints(specs)
     for spec in specs:

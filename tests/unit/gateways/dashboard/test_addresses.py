@@ -13,7 +13,12 @@ from swarm.gateways.dashboard.addresses import describe_certificate, find_urls
     [
         ({"a.rule": "Host(`Shop.example`)", "a.tls": "true"}, ["https://shop.example"]),
         ({"a.rule": "Host(`a.x`) || Host(`b.x`)", "a.tls": "false"}, ["http://a.x", "http://b.x"]),
-        ({"a.rule": "Host(`a.x`) && PathPrefix(`/api/`) && !Host(`b.x`)"}, ["http://a.x/api"]),
+        (
+            {"a.rule": "Host(`a.x`) && PathPrefix(`/api/`) || Host(`b.x`)"},
+            ["http://a.x/api", "http://b.x"],
+        ),
+        ({"a.rule": "Host(`a.x`) && !(Path(`/p`)) && !Host(`b.x`)"}, ["http://a.x"]),
+        ({"a.rule": "Host(`a.x`)", "a.entryPoints": "https"}, ["https://a.x"]),
         (
             {"a.rule": "Host(`a.x`)", "a.tls.certResolver": "le", "b.rule": "Host(`a.x`)"},
             ["https://a.x"],

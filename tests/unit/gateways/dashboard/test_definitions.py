@@ -46,6 +46,7 @@ services:
     pid: host
     ipc: host
     devices: ["/dev/fuse:/dev/f:rw"]
+    memswap_limit: 2G
     logging: {driver: json-file, options: {max-size: 1m}}
     ports: ["80:8000", "127.0.0.1:53:53/udp", "9000", {target: 1, published: 2, mode: host}]
     networks: {default: {}, back: {aliases: [api]}}
@@ -68,6 +69,17 @@ networks: {back: {internal: true}}
 volumes: {data: {labels: {a: b}}, other: {name: data, external: true}}
 secrets: {key: {environment: KEY}}
 configs: {notes: {content: first}}
+"""
+HIDDEN_SETTINGS = """
+services:
+  db: {image: db}
+  web:
+    image: web
+    links: ["db:database"]
+    volumes: ["data:/a"]
+    tmpfs: ["/t:exec"]
+    security_opt: ["no-new-privileges:true", "seccomp=profile"]
+volumes: {data: }
 """
 
 
@@ -94,7 +106,12 @@ class Deployed(SmallCluster):
         loaded = loaded or write_definition("shop", self.specs())
         assert old in loaded
         texts = (loaded, loaded.replace(old, new, 1))
-        return self.deploy(edit_stack(self.specs(), *(read_pasted_stack("shop", t) for t in texts)))
+        edited = edit_stack(self.specs(), *(read_pasted_stack("shop", text) for text in texts))
+        changed = self.deploy(edited)
+        assert set(edited.names) <= set(changed), (
+            "a deployment would repeat the others' failed runs"
+        )
+        return changed
 
 
 @pytest.fixture
@@ -177,9 +194,31 @@ def test_edit_changes_only_what_was_edited(shop, old, new, difference):
 def test_edit_keeps_what_others_have_changed_meanwhile(shop):
     loaded = write_definition("shop", shop.specs())
     shop.edit("services:\n", "services:\n  cache: {image: redis}\n")
-    shop.edit("replicas: 2", "replicas: 5")
-    assert shop.edit("retries: 5", "retries: 6", loaded) == ["shop_web"]
-    assert shop.specs()["shop_web"].replicated.replicas == 5
+    shop.edit("POSTGRES_USER: shop\n", "POSTGRES_USER: shop\n      NEW: a\n")
+    shop.remove_service(shop.store.service_by_name("shop_report").id)
+    assert shop.edit("POSTGRES_USER: shop", "POSTGRES_USER: b", loaded) == ["shop_db"]
+    assert {"NEW=a", "POSTGRES_USER=b"} < set(shop.specs()["shop_db"].task.container.env)
+    with pytest.raises(SwarmError, match="Somebody has removed service shop_report"):
+        shop.edit("max_attempts: 3", "max_attempts: 4", loaded)
+
+
+def test_edit_keeps_hidden_settings_of_its_neighbours(tmp_path):
+    (tmp_path / "profile").write_text(' {"defaultAction": "SCMP_ACT_ALLOW"}')
+    (tmp_path / "compose.yaml").write_text(HIDDEN_SETTINGS)
+    project = read_project([str(tmp_path / "compose.yaml")], {}, Dialect.COMPOSE)
+    cluster = Deployed(read_stack(project, "shop"))
+    cluster.edit("data:/a", "data:/b")
+    cluster.edit("    security_opt:\n    - no-new-privileges=true\n", "")
+    cluster.edit("    image: web\n", "    image: web\n    networks: {default: {aliases: [www]}}\n")
+    task = cluster.specs()["shop_web"].task
+    assert task.networks[0].links == ["shop_db:database"]
+    assert [(m.target, m.tmpfs_options) for m in task.container.mounts] == [
+        ("/t", ["exec"]),
+        ("/b", []),
+    ]
+    assert task.container.privileges.seccomp_mode == "custom"
+    assert cluster.edit("  db:", "  store:") == ["shop_db", "shop_web", "shop_store"]
+    assert not cluster.specs()["shop_web"].depends_on
 
 
 def test_edit_can_rename_a_service_and_replace_a_config(every_key):

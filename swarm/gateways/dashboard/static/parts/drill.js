@@ -1,7 +1,7 @@
 // What the loss of a node would break, as `swarmctl drill` finds it.
 
 import { useState } from "preact/hooks";
-import { timeOfDay } from "../format.js";
+import { dateAndTime, timeOfDay } from "../format.js";
 import { html, useStream } from "../hooks.js";
 import { cluster, isAdmin, isOfDrill, nameOfNode } from "../store.js";
 import { Message, NodeLink, Problems, ServiceLink, Summary } from "./basics.js";
@@ -24,6 +24,7 @@ export function ClusterDrill() {
       <h2 id="drill">If a node is lost</h2>
       ${cluster.problems && (isAdmin() || !problems.length) && html`<${Summary} health=${summarizeDrill()} />`}
       ${!isAdmin() && problems.length > 0 && html`<${Problems} problems=${problems} />`}
+      ${drill?.lossesPlanned && !findings ? html`<p class="quiet">This is the drill of ${dateAndTime(drill.startedAt)}.</p>` : null}
       ${
         findings > 0 &&
         html`<details open=${findings <= FINDINGS_UNFOLDED}><summary>What the drill of ${timeOfDay(drill?.startedAt)} found</summary><${Findings} losses=${drill?.losses} /></details>`

@@ -12,10 +12,11 @@ const TASKS_SHOWN = 12;
 
 /** A button that opens the plan of a change. Its other attributes go to the button. */
 export function ChangeButton({ title, change, onDone, children, ...attributes }) {
-  const [isOpen, setOpen] = useState(false);
+  // The change is kept as it was at the click, even if the button means another one by now.
+  const [asked, setAsked] = useState(/** @type {object | null} */ (null));
   return html`
-    <button ...${attributes} onClick=${() => setOpen(true)}>${children}</button>
-    ${isOpen && html`<${PlanDialog} title=${title} change=${change} onClose=${() => setOpen(false)} onDone=${onDone} />`}
+    <button ...${attributes} onClick=${() => setAsked({ title, change })}>${children}</button>
+    ${asked && html`<${PlanDialog} ...${asked} onClose=${() => setAsked(null)} onDone=${onDone} />`}
   `;
 }
 
