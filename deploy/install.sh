@@ -8,8 +8,9 @@
 #   deploy/install.sh                                only install and start swarmd
 #   deploy/install.sh --wheel FILE                   install a release's wheel, and not this folder's code
 set -eu
-# swarmctl must talk to this machine, even if your shell points it to another cluster.
-unset SWARM_HOST SWARM_LOCAL_DIR
+# swarmctl must talk to this machine, even if a variable or `context use` points it to another one.
+unset SWARM_HOST SWARM_TOKEN SWARM_LOCAL_DIR
+export SWARM_CONTEXT=default
 # All users must be able to run the installed programs.
 umask 022
 

@@ -2,8 +2,9 @@
 # Remove swarm from this machine. The node first leaves its cluster, if it can. Its state is kept
 # unless you pass --purge. A second run changes nothing.
 set -eu
-# swarmctl must talk to this machine, even if your shell points it to another cluster.
-unset SWARM_HOST SWARM_LOCAL_DIR
+# swarmctl must talk to this machine, even if a variable or `context use` points it to another one.
+unset SWARM_HOST SWARM_TOKEN SWARM_LOCAL_DIR
+export SWARM_CONTEXT=default
 
 usage() {
     cat <<'END'

@@ -150,6 +150,17 @@ def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
     assert closed == [root / "var/lib/swarm"]
 
 
+@pytest.mark.parametrize("name", ["install.sh", "uninstall.sh"])
+def test_scripts_ignore_a_token_and_a_chosen_context(tmp_path: Path, name: str) -> None:
+    """The scripts stop the process that swarmctl names, and make its node leave the cluster."""
+    opening = (ROOT / "deploy" / name).read_text().partition("usage() {")[0]
+    swarmctl = f"{sys.executable} -m swarm.cli"
+    choose = f"{swarmctl} context create far --docker host=unix:///far; {swarmctl} context use far"
+    run("sh", "-ec", choose, HOME=str(tmp_path))
+    show = f'{opening}{swarmctl} context show; echo "${{SWARM_TOKEN-no token}}"'
+    assert run("sh", "-c", show, SWARM_TOKEN="other", HOME=str(tmp_path)) == "default\nno token\n"
+
+
 def test_package_install_does_not_consume_token_on_stdin(tmp_path: Path) -> None:
     """The join token arrives on stdin, so apt-get must not be allowed to consume it."""
     script = (ROOT / "deploy/install.sh").read_text()
