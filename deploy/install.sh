@@ -23,7 +23,8 @@ Options:
       --join TOKEN HOST[:PORT]
                               Join a cluster. If TOKEN is -, read it from stdin
       --advertise-addr ADDR   Address or interface at which other nodes reach this one
-      --wheel FILE            Install this wheel of a release. SHA256SUMS must be next to it
+      --wheel FILE            Install this wheel of a release. SHA256SUMS must be next to it.
+                              The default is the wheel next to an unpacked release
       --wheelhouse DIR        Install Python packages from this folder, without an index
       --venv DIR              Use an environment that deploy/environment.py has created
       --root DIR              Install under DIR and start nothing, to build a package or image.
@@ -73,6 +74,9 @@ while [ $# -gt 0 ]; do
 done
 [ -d "${venv:-/}" ] || fail "$venv doesn't exist. Create it with deploy/environment.py --venv $venv"
 [ -z "$wheel" ] || [ -z "$venv" ] || fail "--wheel can't be used with --venv." 125
+# An unpacked release has its wheel next to its folder.
+released=$(dirname "$here")-py3-none-any.whl
+[ -n "$wheel$venv" ] || [ ! -f "$released" ] || wheel=$released
 [ -z "$wheel" ] || verify_wheel
 root=${root%/}
 if [ -n "$root" ]; then

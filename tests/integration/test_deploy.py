@@ -104,6 +104,17 @@ def test_venv_path_can_be_relative(tmp_path: Path) -> None:
     assert f"ExecStart={VENV}/bin/swarmd " in unit.read_text()
 
 
+def test_unpacked_release_uses_the_wheel_next_to_it(tmp_path: Path) -> None:
+    deploy = tmp_path / "swarm_cluster-7.0.0/deploy"
+    deploy.mkdir(parents=True)
+    install = shutil.copy(ROOT / "deploy/install.sh", deploy)
+    wheel = tmp_path / "swarm_cluster-7.0.0-py3-none-any.whl"
+    wheel.touch()
+    (tmp_path / "SHA256SUMS").write_text(f"0  {wheel.name}\n")
+    done = subprocess.run([install, "--root", tmp_path / "root"], capture_output=True, text=True)
+    assert f"{wheel} doesn't match its checksum" in done.stderr
+
+
 def test_wheelhouse_path_can_be_relative(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Relative paths must be resolved first, because pip runs in the checkout."""
     script = runpy.run_path(str(ROOT / "deploy/environment.py"))
