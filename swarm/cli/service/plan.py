@@ -60,7 +60,9 @@ def ask_to_abandon(client: Client, change: api.PlannedChange, flag: str) -> bool
         return False
     lost = [one.description for one in client.cluster.plan([change]).volumes if one.abandoned]
     if lost:
-        require_consent("\n  ".join(["Services will run without this data:", *lost]), flag)
+        warning = "\n  ".join(["Services will run without this data:", *lost])
+        advice = "To use a backup instead, answer no and run `swarmctl volume restore`."
+        require_consent(f"{warning}\n{advice}", flag)
     return bool(lost)
 
 

@@ -12,7 +12,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.volumes import records
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
-from swarm.model.volumes import describe_volume, is_folder
+from swarm.model.volumes import describe_volume, is_folder, short_volume_name
 
 
 def join(
@@ -140,11 +140,14 @@ def remove(
         )
     version = 0 if force else node.meta.version
     if not abandon_volumes and (data := _find_data(view, node_id)):
+        advice = "If the machine will join again, remove the node afterwards."
+        if saved := [row.name for row in data if row.backup.HasField("last")]:
+            restore = f"swarmctl volume restore {short_volume_name(saved[0])}"
+            advice = f"If the machine is lost, run `{restore}` first."
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "
-            f"{volume_choices.describe_all(view, data)}. If the machine will join again, remove "
-            "the node afterwards. To give up the data, run `swarmctl node rm --abandon-volumes "
-            f"{records.unique_name(view, node)}`."
+            f"{volume_choices.describe_all(view, data)}. {advice} To give up the data, run "
+            f"`swarmctl node rm --abandon-volumes {records.unique_name(view, node)}`."
         )
     changes = [*abandon_data(view, node_id), deletion_of(api.TABLE_NODE, node_id, version)]
     return api.Transaction(who=who, changes=changes)

@@ -5,8 +5,11 @@ import hashlib
 import pytest
 
 from swarm import api
+from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import InvalidRequest, volume_choices, volume_writers, volumes
 from swarm.manager.core.validate import node as nodes
+from swarm.manager.core.volumes import records
+from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
 
@@ -223,6 +226,17 @@ def test_node_with_data_is_removed_only_with_consent(cluster) -> None:
         nodes.remove(cluster.store, home, True, "user")
     cluster.request(nodes.remove(cluster.store, home, True, "user", abandon_volumes=True))
     assert node_of(cluster, "db") != home
+
+
+def test_rejected_node_removal_offers_the_backup(cluster) -> None:
+    home = start(cluster, "db", with_volume(cluster))
+    lose(cluster, home)
+    [record] = records.active_on_node(cluster.store, home)
+    saved = copy_with(record)
+    saved.backup.last.SetInParent()
+    cluster.request(api.Transaction(who="user", changes=[replacement_of(saved)]))
+    with pytest.raises(InvalidRequest, match="run `swarmctl volume restore data` first"):
+        nodes.remove(cluster.store, home, True, "user")
 
 
 def test_record_outlives_its_node(cluster) -> None:
