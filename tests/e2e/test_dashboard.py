@@ -39,7 +39,7 @@ def test_stack_is_found_edited_promoted_and_rolled_back(page, cluster, tmp_path)
     press(page, "Roll back to this one")
     expect(page.get_by_role("dialog").locator("ins")).to_have_text("first")
     press(page, "Do it")
-    expect(newest).to_contain_text("Release 3 succeeded rolled back to release 1")
+    expect(newest).to_contain_text("Release 3 succeeded a rollback to release 1")
     assert cluster.running("wiki_db") == database
 
     for link, name, text in (

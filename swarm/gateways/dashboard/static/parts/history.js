@@ -37,7 +37,7 @@ export function Releases({ stack, services }) {
     ({ number, createdAt, author, result, reason, rollbackTo, changes }, index) => ({
       title: `Release ${number}`,
       badge: html`<${Badge} level=${LEVEL_BY_RESULT[result]}>${result}<//>`,
-      origin: `${rollbackTo ? `rolled back to release ${rollbackTo}` : "deployed"} ${ago(createdAt)} by ${author}`,
+      origin: `${rollbackTo ? `a rollback to release ${rollbackTo}, made` : "deployed"} ${ago(createdAt)} by ${author}`,
       reason,
       isCurrent: index === 0,
       changes,

@@ -18,7 +18,7 @@ export function Managers({ report }) {
         <li key=${manager.id} class=${!manager.isReachable ? "lost" : manager.id === report.leader ? "leader" : ""}>
           <div><${NodeLink} id=${manager.id} /><${Role} manager=${manager} /></div>
           <span class="quiet">${describePosition(manager, committed)}</span>
-          <span class="quiet">${manager.silentMs < 1500 && manager.isReachable ? "Answered just now" : `Silent for ${duration(manager.silentMs)}`}</span>
+          <span class="quiet">${describeContact(manager)}</span>
         </li>`,
       )}
     </ul>
@@ -36,6 +36,12 @@ function describePosition(manager, committed) {
   if (!manager.term) return "Term unknown";
   const behind = committed - manager.appliedIndex;
   return `Term ${manager.term} · ${behind > 0 ? `${count(behind, "change")} behind` : "up to date"} · log ${bytes(manager.logBytes)}`;
+}
+
+function describeContact({ isReachable, silentMs, term }) {
+  if (isReachable && silentMs < 1500) return "Answered just now";
+  // Without a term, it hasn't answered since we began to ask, and may have been silent for longer.
+  return term ? `Silent for ${duration(silentMs)}` : "Doesn't answer";
 }
 
 function LeaderStrip({ report }) {
