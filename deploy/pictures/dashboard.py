@@ -9,7 +9,8 @@ from __future__ import annotations
 import base64
 import io
 import tempfile
-from contextlib import ExitStack, closing
+from collections.abc import Generator
+from contextlib import ExitStack, closing, contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -24,7 +25,7 @@ from tests.support.paths import ROOT
 from tests.support.shop import copy_shop, load_shop_images
 
 OUT = ROOT / "docs" / "pictures"
-WINDOW = {"width": 1240, "height": 720}
+WINDOW = {"width": 1240, "height": 730}
 SERVICES = {"api": ("--replicas=5", "--publish=8080:8000"), "queue": ("--replicas=3",)}
 # Frames that follow each other more closely are dropped, to keep the file small.
 FRAME_S = 0.06
@@ -43,10 +44,10 @@ def main() -> None:
             link = stack.enter_context(run_dashboard(cluster.environment())).link
             opened = open_page(browser, link, viewport=WINDOW, color_scheme=theme)
             page_by_theme[theme] = stack.enter_context(opened)
-        frames_by_theme = {theme: start_recording(page) for theme, page in page_by_theme.items()}
-        leader = play_failover(cluster, page_by_theme["light"])
-        for theme, frames in frames_by_theme.items():
-            write_gif(frames, OUT / f"dashboard-{theme}.gif")
+        with ExitStack() as recordings:
+            for theme, page in page_by_theme.items():
+                recordings.enter_context(record_gif(page, OUT / f"dashboard-{theme}.gif"))
+            leader = play_failover(cluster, page_by_theme["light"])
         cluster.do("local", "start", leader)
         start_canary(cluster, shop)
         for theme, page in page_by_theme.items():
@@ -79,8 +80,9 @@ def start_canary(cluster: Cluster, shop: Path) -> None:
     cluster.do("stack", "deploy", "--detach=false", "-c", str(shop / "compose.yaml"), "shop")
 
 
-def start_recording(page: Page) -> list[tuple[float, bytes]]:
-    """Return a list that receives the time and a PNG picture whenever the page changes."""
+@contextmanager
+def record_gif(page: Page, path: Path) -> Generator[None]:
+    """Record each change of the page during the block."""
     frames: list[tuple[float, bytes]] = []
     devtools = page.context.new_cdp_session(page)
 
@@ -93,7 +95,9 @@ def start_recording(page: Page) -> list[tuple[float, bytes]]:
     page.get_by_text("survives the loss of any node").wait_for()
     devtools.on("Page.screencastFrame", add_frame)
     devtools.send("Page.startScreencast", {"format": "png"})
-    return frames
+    yield
+    devtools.send("Page.stopScreencast")
+    write_gif(frames, path)
 
 
 def play_failover(cluster: Cluster, page: Page) -> str:
@@ -101,7 +105,7 @@ def play_failover(cluster: Cluster, page: Page) -> str:
     leader = cluster.leader()
     page.wait_for_timeout(REST_MS)
     cluster.do("local", "kill", leader)
-    page.locator(".problems", has_text="went down", has_not_text="task ").wait_for()
+    page.locator(".problems li", has_text="went down", has_not_text="task").wait_for()
     page.locator(".applications .busy").first.wait_for(state="detached")
     page.wait_for_timeout(REST_MS)
     return leader

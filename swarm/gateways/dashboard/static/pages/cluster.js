@@ -31,7 +31,7 @@ export function ClusterPage() {
       <aside>
         <section aria-labelledby="attention">
           <h2 id="attention">Needs attention</h2>
-          <${Attention} />
+          <${Attention} managers=${managers} />
         </section>
         <${ClusterDrill} />
         <section aria-labelledby="managers">
@@ -45,11 +45,14 @@ export function ClusterPage() {
   `;
 }
 
-function Attention() {
+function Attention({ managers }) {
   const problems = cluster.problems?.filter((problem) => !isOfDrill(problem));
   const total = cluster.services.size;
   if (!problems) return html`<p class="quiet">The managers haven't listed the services yet.</p>`;
   if (problems.length) return html`<${Problems} problems=${problems} />`;
+  // The list of problems needs a leader, and takes a few seconds to notice a lost manager.
+  if (cluster.report && managers.level !== "good")
+    return html`<${Summary} health=${{ level: managers.level, text: "The managers aren't all well. See below." }} />`;
   const idle = [...cluster.services.values()].filter((service) => !healthOfService(service).running).length;
   const text = idle
     ? `Nothing needs attention. ${count(idle, "service")} of ${total} ${idle === 1 ? "has" : "have"} finished or stopped.`

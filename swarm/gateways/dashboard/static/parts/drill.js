@@ -2,6 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { dateAndTime, timeOfDay } from "../format.js";
+import { healthOfManagers } from "../health.js";
 import { html, useStream } from "../hooks.js";
 import { cluster, isAdmin, isOfDrill, nameOfNode } from "../store.js";
 import { Message, NodeLink, Problems, ServiceLink, Summary } from "./basics.js";
@@ -43,6 +44,13 @@ function summarizeDrill() {
   if (!drill?.lossesPlanned)
     return { level: "ended", text: "The managers have no result yet. Run `swarmctl drill` to find out." };
   const fatal = drill.losses.filter((loss) => loss.findings.some(isFatal));
+  // Old good news must not outlive a node.
+  const hasChanged = [...cluster.nodes.values()].some((node) => node.changedAt > drill.startedAt);
+  if (!fatal.length && (hasChanged || healthOfManagers().level !== "good"))
+    return {
+      level: "ended",
+      text: "A node has failed or returned since the last drill. Wait for the next one.",
+    };
   if (!fatal.length)
     return { level: "good", text: `The cluster survives the loss of any node${exceptions(drill.losses)}.` };
   const survived = `${drill.lossesPlanned - fatal.length} of ${drill.lossesPlanned} possible losses of one node`;
