@@ -2,9 +2,8 @@
 
 import { useState } from "preact/hooks";
 import { dateAndTime, timeOfDay } from "../format.js";
-import { healthOfManagers } from "../health.js";
 import { html, useStream } from "../hooks.js";
-import { cluster, isAdmin, isOfDrill, nameOfNode } from "../store.js";
+import { cluster, isAdmin, isDown, isOfDrill, nameOfNode } from "../store.js";
 import { Message, NodeLink, Problems, ServiceLink, Summary } from "./basics.js";
 
 // A large cluster can have thousands of findings. `swarmctl drill` has them all.
@@ -46,7 +45,8 @@ function summarizeDrill() {
   const fatal = drill.losses.filter((loss) => loss.findings.some(isFatal));
   // Old good news must not outlive a node.
   const hasChanged = [...cluster.nodes.values()].some((node) => node.changedAt > drill.startedAt);
-  if (!fatal.length && (hasChanged || healthOfManagers().level !== "good"))
+  const isFailing = cluster.report?.managers.some((one) => !one.isReachable && !isDown(one.id));
+  if (!fatal.length && (hasChanged || isFailing))
     return {
       level: "ended",
       text: "A node has failed or returned since the last drill. Wait for the next one.",
