@@ -15,6 +15,7 @@ from swarm.compose.service_spec import CONDITIONS
 from swarm.compose.yaml_text import dump_plain
 from swarm.model.defaults import with_defaults
 from swarm.model.docker import enum_names
+from swarm.model.modes import mode_name, replicas_in
 from swarm.model.networks import PREDEFINED, format_host_port
 from swarm.model.security_options import format_security_options
 from swarm.model.stacks import (
@@ -226,10 +227,10 @@ def _write_port(port: api.PortConfig) -> str | _Section:
 
 
 def _write_deploy(spec: api.ServiceSpec) -> _Section:
-    mode = (spec.WhichOneof("mode") or "").removesuffix("_service").replace("_", "-")
+    mode = mode_name(spec).replace(" ", "-")
     deploy = _section(mode=mode != "replicated" and mode)
     if mode.startswith("replicated"):
-        deploy["replicas"] = spec.replicated.replicas or spec.replicated_job.total_completions
+        deploy["replicas"] = replicas_in(spec)
     task, resources = spec.task, spec.task.resources
     generic = [
         {"discrete_resource_spec": {"kind": one.kind, "value": one.count}}

@@ -26,6 +26,7 @@ from swarm.model.docker.enum_names import (
 )
 from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json
+from swarm.model.modes import mode_name, replicas_in
 from swarm.model.ports import group_ports
 from swarm.model.reference import display_image
 from swarm.model.restart import streak_of
@@ -321,10 +322,10 @@ def _revision_row(revision: api.ServiceRevision) -> Json:
             *(config.config_id for config in container.configs),
             *(mount.source for mount in container.mounts if is_named_volume(mount)),
         ],
-        "mode": (spec.WhichOneof("mode") or "").removesuffix("_service").replace("_", " "),
+        "mode": mode_name(spec),
         "isContainer": is_container(spec),
         "writesData": writes_data(spec),
-        "replicas": spec.replicated.replicas or spec.replicated_job.total_completions,
+        "replicas": replicas_in(spec),
         "nanoCpus": spec.task.resources.reservations.nano_cpus,
         "memoryBytes": spec.task.resources.reservations.memory_bytes,
         "monitorMs": spec.update.monitor_ns // NS_PER_MS,

@@ -132,7 +132,7 @@ export const countTasksOfNode = (id) => liveTasksByNode.get(id)?.size ?? 0;
 /** @param {Service} service */
 export const specOfService = (service) => specOf(service.id, service.revision);
 
-export const specOf = (serviceId, revision) => specByRevision.get(`${serviceId}.${revision}`) ?? NO_SPEC;
+const specOf = (serviceId, revision) => specByRevision.get(`${serviceId}.${revision}`) ?? NO_SPEC;
 
 /** Return the stored revisions of all services. */
 export const listRevisions = () =>

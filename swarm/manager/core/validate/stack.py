@@ -77,8 +77,9 @@ def deploy(
     if request.prune:
         # Remove old services first, because a renamed service may need their ports.
         wanted = {spec.annotations.name for spec in specs}
+        unselected = set(request.unselected_services)
         for old in services_of(view, request.name):
-            is_unselected = short_name(request.name, old.name) in request.unselected_services
+            is_unselected = short_name(request.name, old.name) in unselected
             if not (old.name in wanted or is_unselected or _is_running_one_off(view, old)):
                 work.remove_service(old)
     work.prepare_endpoints(specs)

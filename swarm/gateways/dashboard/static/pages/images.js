@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { ago, bytes, compareText } from "../format.js";
 import { html, useList } from "../hooks.js";
 import { DigestsChoice, UsedBy } from "../parts/basics.js";
-import { TablePage } from "../parts/table.js";
+import { TablePage, usedByColumn } from "../parts/table.js";
 import { cluster, listRevisions, nameOfNode } from "../store.js";
 
 const namesOf = (image) => image.names.join(", ") || "no name";
@@ -16,15 +16,13 @@ function describePlace({ addedAt, nodeIds, names }) {
 
 const COLUMNS = [
   { title: "Name", value: namesOf },
-  {
-    title: "Used by",
-    width: "22%",
-    value: (image) => image.users.map((service) => service.name).join(" "),
-    cell: ({ users, formerUsers }) =>
+  usedByColumn(
+    ({ users, formerUsers }) =>
       users.length || !formerUsers.length
         ? html`<${UsedBy} services=${users} />`
         : html`<span class="quiet">earlier versions of</span> <${UsedBy} services=${formerUsers} />`,
-  },
+    "22%",
+  ),
   {
     title: "Size",
     width: "9%",

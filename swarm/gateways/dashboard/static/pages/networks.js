@@ -2,17 +2,14 @@
 
 import { html } from "../hooks.js";
 import { UsedBy } from "../parts/basics.js";
-import { TablePage } from "../parts/table.js";
+import { TablePage, usedByColumn } from "../parts/table.js";
 import { cluster, listWithUsers } from "../store.js";
 
 const COLUMNS = [
   { title: "Name", width: "22%", value: (network) => network.name },
-  {
-    title: "Used by",
-    value: (network) => network.users.map((service) => service.name).join(" "),
-    cell: ({ users, options }) =>
-      options.includes("ingress") ? "published ports" : html`<${UsedBy} services=${users} />`,
-  },
+  usedByColumn(({ users, options }) =>
+    options.includes("ingress") ? "published ports" : html`<${UsedBy} services=${users} />`,
+  ),
   { title: "Subnet", width: "16%", value: (network) => network.subnet },
   { title: "Options", width: "22%", value: (network) => network.options.join(", ") },
 ];

@@ -3,20 +3,17 @@
 import { ago } from "../format.js";
 import { html } from "../hooks.js";
 import { UsedBy } from "../parts/basics.js";
-import { TablePage } from "../parts/table.js";
+import { TablePage, usedByColumn } from "../parts/table.js";
 import { cluster, isOwnStack, listWithUsers } from "../store.js";
 
 const COLUMNS = [
   { title: "Name", width: "30%", value: (file) => file.name },
   { title: "Kind", width: "10%", value: (file) => file.kind },
-  {
-    title: "Used by",
-    value: (file) => file.users.map((service) => service.name).join(" "),
-    cell: ({ users, stack, isOfCertificates }) =>
-      isOfCertificates
-        ? "the certificate service"
-        : html`<${UsedBy} services=${users} isComplete=${isOwnStack(stack)} />`,
-  },
+  usedByColumn(({ users, stack, isOfCertificates }) =>
+    isOfCertificates
+      ? "the certificate service"
+      : html`<${UsedBy} services=${users} isComplete=${isOwnStack(stack)} />`,
+  ),
   {
     title: "Created",
     width: "22%",

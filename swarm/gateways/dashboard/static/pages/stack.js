@@ -7,14 +7,11 @@ import { Canaries } from "../parts/canaries.js";
 import { Releases } from "../parts/history.js";
 import { Job } from "../parts/job.js";
 import { Table } from "../parts/table.js";
-import { UsageCharts } from "../parts/usage.js";
+import { MEASURED_MAX, UsageCharts } from "../parts/usage.js";
 import { date, sentence } from "../format.js";
 import { canChangeStack, cluster, isOwnStack, now, pathOfStack, servicesOfStack } from "../store.js";
 import { listServices, SERVICE_COLUMNS } from "./services.js";
 import { VolumesOf } from "./volumes.js";
-
-// One call can sum up the usage of this many services.
-const MEASURED_MAX = 100;
 
 const ADDRESS_COLUMNS = [
   { title: "Address", width: "34%", cell: (address) => html`<${AddressLinks} addresses=${[address]} />` },

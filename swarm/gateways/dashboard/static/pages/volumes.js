@@ -4,7 +4,7 @@ import { ago, bytes } from "../format.js";
 import { html, useList } from "../hooks.js";
 import { Badge, NodeLink, Notices, UsedBy } from "../parts/basics.js";
 import { ChangeButton } from "../parts/plan.js";
-import { Table, TablePage } from "../parts/table.js";
+import { Table, TablePage, usedByColumn } from "../parts/table.js";
 import { canChangeStack, cluster, isDown, isOwn, isOwnStack, specOfService } from "../store.js";
 
 const ACTIVITY_BY_TRANSFER = { backup: "being backed up", restore: "being restored", move: "moving" };
@@ -30,12 +30,10 @@ const COLUMNS = [
     value: (volume) => volume.bytes ?? -1,
     cell: describeSize,
   },
-  {
-    title: "Used by",
-    width: "16%",
-    value: (volume) => volume.users.map((service) => service.name).join(" "),
-    cell: (volume) => html`<${UsedBy} services=${volume.users} isComplete=${isOwnStack(volume.stack)} />`,
-  },
+  usedByColumn(
+    (volume) => html`<${UsedBy} services=${volume.users} isComplete=${isOwnStack(volume.stack)} />`,
+    "16%",
+  ),
   {
     title: "Last backup",
     value: (volume) => -volume.backupAt,

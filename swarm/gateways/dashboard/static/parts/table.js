@@ -4,11 +4,9 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { bytes, compareText, cores, matches } from "../format.js";
 import { html } from "../hooks.js";
 import { Filter, Notices } from "./basics.js";
-import { useUsage } from "./usage.js";
+import { MEASURED_MAX, useUsage } from "./usage.js";
 
 const ROWS_PER_PAGE = 50;
-// One call can measure this many rows. A longer table measures only its page, and can't be sorted by usage.
-const MEASURED_MAX = 100;
 const STEP_BY_KEY = { ArrowDown: 1, ArrowUp: -1, PageDown: 10, PageUp: -10, End: Infinity, Home: -Infinity };
 
 /**
@@ -52,6 +50,7 @@ export function Table({ label, columns, rows, empty, usageOf }) {
   }, [position]);
   const index = Math.min(position.index, rows.length - 1);
   const first = index - (index % ROWS_PER_PAGE);
+  // A longer table measures only its page, and can't be sorted by usage.
   const isShort = rows.length <= MEASURED_MAX;
   const sortedBy = columns.find((column) => column.title === order.title);
   const pageOf = (usage) => sortRows(rows, sortedBy, order.sign, usage).slice(first, first + ROWS_PER_PAGE);
@@ -118,3 +117,11 @@ export function usageColumn(/** @type {"cpu" | "memory" | "disk"} */ resource, w
   const title = { cpu: "CPUs", memory: "Memory", disk: "Disk" }[resource];
   return { title, width, isUsage: true, value: (_, usage) => -(usage?.[resource] || 0), cell };
 }
+
+/** Return the column for the services in a row's `users`. @returns {Column} */
+export const usedByColumn = (/** @type {(row: any) => any} */ cell, width = "") => ({
+  title: "Used by",
+  width,
+  value: (row) => row.users.map((service) => service.name).join(" "),
+  cell,
+});

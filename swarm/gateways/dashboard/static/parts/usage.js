@@ -1,10 +1,12 @@
 // The real use of CPU, memory and disk (decision 71). The chart library is loaded for the first chart.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { bytes, cores } from "../format.js";
+import { bytes, cores, timeOfDay } from "../format.js";
 import { html } from "../hooks.js";
 import { ask } from "../socket.js";
 
+// One call can measure this many nodes or services.
+export const MEASURED_MAX = 100;
 const REFRESH_MS = 10_000;
 // Scrolling changes the list of ids many times a second, and only the last list is asked for.
 const SETTLE_MS = 150;
@@ -123,7 +125,7 @@ function Chart({ resource, points, stepMs, capacity, suffix }) {
 
   const describe = (value) => `${format(value)}${capacity ? ` of ${format(capacity)}` : ""}${unit}${suffix}`;
   const shown = points?.[pointedMs ? Math.round(-pointedMs / stepMs) : 0];
-  const time = pointedMs ? ` at ${new Date(Date.now() + pointedMs).toTimeString().slice(0, 5)}` : "";
+  const time = pointedMs ? ` at ${timeOfDay(Date.now() + pointedMs).slice(0, 5)}` : "";
   const alternative = known.length
     ? `${title} in the last hour: between ${format(Math.min(...known))} and ${describe(peak)}`
     : `${title} in the last hour: no measurements`;
