@@ -38,6 +38,7 @@ class Answering(Protocol):
 
 # Calls to agents time out quickly because a user is waiting. Slow nodes finish in the background.
 _AGENT_START_S = 10.0
+_AGENT_RETRY_S = 0.1
 _PRUNE_S = 15.0
 # The agent has its own, shorter timeout for registries. This one applies only if the agent hangs.
 _RESOLVE_S = 30.0
@@ -94,26 +95,25 @@ class ImageNodes:
 
     @asynccontextmanager
     async def local_channel(self) -> AsyncGenerator[grpc.aio.Channel]:
-        """Open a channel to this node's agent. Raise Unavailable if the agent doesn't start."""
-        address = await self._own_address()
-        async with self._agents.open_channel(address, self.own_node_id) as channel:
-            yield channel
+        """Open a channel to this node's agent. Raise Unavailable if the agent doesn't start.
+
+        An agent gets a new port whenever it starts. The store has the old one until it registers.
+        """
+        deadline = asyncio.get_running_loop().time() + _AGENT_START_S
+        while asyncio.get_running_loop().time() < deadline:
+            node = self._manager.store.node(self.own_node_id) or api.Node()
+            if address := node.description.images.address:
+                async with self._agents.open_channel(address, node.id) as channel:
+                    if await _try_connecting(channel, deadline):
+                        yield channel
+                        return
+            await asyncio.sleep(_AGENT_RETRY_S)
+        raise Unavailable("this node isn't ready to copy images yet")
 
     @asynccontextmanager
     async def local_agent(self) -> AsyncGenerator[ImageNodeAsyncStub]:
         async with self.local_channel() as channel:
             yield ImageNodeStub(channel)
-
-    async def _own_address(self) -> str:
-        """Return the address of the local agent's image server, waiting for the agent to start."""
-        deadline = time.monotonic() + _AGENT_START_S
-        while True:
-            node = self._manager.store.node(self.own_node_id)
-            if node is not None and node.description.images.address:
-                return node.description.images.address
-            if time.monotonic() > deadline:
-                raise Unavailable("this node isn't ready to copy images yet")
-            await asyncio.sleep(0.1)
 
     async def ask_registries(self, queries: list[api.ImageQuery]) -> list[api.ResolvedImage]:
         """Resolve tags through this node's agent. If the agent is down, every look-up fails."""
@@ -136,3 +136,13 @@ class ImageNodes:
             return answer.reclaimed_bytes
 
         return await self._agents.ask(self._agents.addresses(), prune, _PRUNE_S)
+
+
+async def _try_connecting(channel: grpc.aio.Channel, deadline: float) -> bool:
+    """Return True if the channel's first attempt succeeds before this time of the event loop."""
+    undecided = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(deadline):
+            while (state := channel.get_state(try_to_connect=True)) in undecided:
+                await channel.wait_for_state_change(state)
+    return channel.get_state() == grpc.ChannelConnectivity.READY

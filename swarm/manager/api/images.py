@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
@@ -35,11 +36,11 @@ class ImageMethods(ControlRequests):
     ) -> api.GetImageResponse:
         await self.read(context)
         image = images.resolve(self.store, request.reference)
+        timeout_s = None if request.fetch else _CONFIG_S
         try:
-            async with self.image_nodes.local_agent() as node:
-                wanted = api.ImageConfigRequest(digest=image.id)
-                found = await node.Config(wanted, timeout=None if request.fetch else _CONFIG_S)
-        except (Unavailable, grpc.aio.AioRpcError):
+            async with asyncio.timeout(timeout_s), self.image_nodes.local_agent() as node:
+                found = await node.Config(api.ImageConfigRequest(digest=image.id))
+        except (Unavailable, TimeoutError, grpc.aio.AioRpcError):
             if request.fetch:
                 raise
             return api.GetImageResponse(image=image)

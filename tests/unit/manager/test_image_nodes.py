@@ -1,4 +1,4 @@
-"""Tests for the image requests that a manager sends to all nodes."""
+"""Tests for the image requests that a manager sends to agents."""
 
 from __future__ import annotations
 
@@ -53,6 +53,33 @@ async def test_prune_reaches_all_nodes_after_user_stops_waiting(
     async with asyncio.timeout(5):
         while pruned < len(nodes):  # noqa: ASYNC110 - the nodes say nothing of it
             await asyncio.sleep(0.01)
+
+
+async def test_manager_waits_for_the_address_of_a_restarted_agent(tmp_path: Path) -> None:
+    class Agent(ImageNodeServicer):
+        async def Resolve(self, *_: Any) -> api.ResolveImagesResponse:  # type: ignore[override]
+            return api.ResolveImagesResponse(images=[api.ResolvedImage(digest="sha256:1")])
+
+    server = grpc.aio.server()
+    add_ImageNodeServicer_to_server(Agent(), server)
+    server.add_insecure_port(f"unix:{tmp_path}/new")
+    await server.start()
+    names = iter(["old", "old", "new"])
+
+    def read_node(_: str) -> api.Node:
+        node = api.Node()
+        node.description.images.address = f"unix:{tmp_path}/{next(names)}"
+        return node
+
+    store = SimpleNamespace(node=read_node, member=lambda _: None)
+    manager = cast("Any", SimpleNamespace(store=store, core=SimpleNamespace(raft_id=1)))
+    agents = Agents(manager, lambda address, _: grpc.aio.insecure_channel(address))
+    images = ImageNodes(manager, agents, cast("Any", None))
+    try:
+        found = await images.ask_registries([api.ImageQuery(reference="web")])
+    finally:
+        await server.stop(0)
+    assert found == [api.ResolvedImage(digest="sha256:1")]
 
 
 async def test_image_is_shown_while_local_agent_is_stuck(
