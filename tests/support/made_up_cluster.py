@@ -20,6 +20,7 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.host.keepalive import SERVER_KEEPALIVE
+from swarm.model.messages import copy_with
 from swarm.model.usage import USAGE_POINTS
 
 TASKS_PER_SERVICE = 20
@@ -37,6 +38,7 @@ class MadeUpCluster:
         self._text = text
         self._moves_per_s = changes_per_s / _CHANGES_PER_MOVE
         self._stopped = threading.Event()
+        self._added: list[api.Object] = []
         self._nodes = [self._make_node(number) for number in range(nodes)]
         self._services = [
             api.Service(id=self._new_id(), name=f"{text}app-{number}", revision=1, task_revision=1)
@@ -47,6 +49,16 @@ class MadeUpCluster:
             for service in self._services
             for slot in range(TASKS_PER_SERVICE)
         ]
+
+    def add_service(self, service: api.Service, spec: api.ServiceSpec, *tasks: api.Task) -> None:
+        """Add a service whose tasks stay as they are given."""
+        service = copy_with(service, id=self._new_id(), revision=1, task_revision=1)
+        revision = api.ServiceRevision(id=f"{service.id}.1", spec=spec)
+        self._added += [api.Object(service=service), api.Object(service_revision=revision)]
+        for slot, changes in enumerate(tasks, 1):
+            task = self._make_task(service.id, slot, api.TASK_STATE_RUNNING)
+            task.MergeFrom(changes)
+            self._added.append(api.Object(task=task))
 
     @contextmanager
     def serve(self, socket: Path) -> Generator[dict[str, str]]:
@@ -100,6 +112,7 @@ class MadeUpCluster:
             revision.spec.task.container.image = f"{self._text}app:1"
             yield from (api.Object(service=service), api.Object(service_revision=revision))
         yield from (api.Object(task=task) for task in self._tasks)
+        yield from self._added
 
     def _move_task(self) -> Iterator[api.WatchEvent]:
         index = self._random.randrange(len(self._tasks))

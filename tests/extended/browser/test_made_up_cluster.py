@@ -1,4 +1,4 @@
-"""The page with names that managers would refuse, with lost files, and with very many nodes."""
+"""The page with names that managers would refuse, with rare states, lost files and many nodes."""
 
 from contextlib import ExitStack
 from urllib.parse import quote
@@ -6,6 +6,8 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import expect
 
+from swarm import api
+from swarm.model.stacks import STACK_LABEL
 from tests.support.made_up_cluster import MadeUpCluster
 
 MARKUP = '<img src=x onerror="document.body.remove()">'
@@ -23,6 +25,54 @@ def test_markup_in_names_and_errors_is_shown_as_text(open_dashboard, tmp_path):
             expect(page.locator("main img")).to_have_count(0)
         page.goto("/services/100%")
         expect(page.get_by_role("main")).to_contain_text('"100%" doesn\'t exist')
+
+
+def test_stack_is_up_only_if_its_services_can_answer(open_dashboard, tmp_path):
+    made_up = MadeUpCluster(nodes=2, tasks=0, changes_per_s=0)
+    running = api.Task()
+    complete = api.Task(status=api.TaskStatus(state=api.TASK_STATE_COMPLETE))
+    failed = api.Task(status=api.TaskStatus(state=api.TASK_STATE_FAILED))
+    unhealthy = api.Task(status=api.TaskStatus(container=api.ContainerStatus(health="unhealthy")))
+
+    def add(name: str, *tasks: api.Task, held=False, port=0, **fields) -> None:
+        mode = {"replicated": api.ReplicatedService(replicas=max(1, len(tasks)))}
+        spec = api.ServiceSpec(**mode | fields)
+        spec.annotations.labels[STACK_LABEL] = name.partition("_")[0]
+        ports = [api.PortConfig(published_port=port, target_port=80)] if port else []
+        made_up.add_service(api.Service(name=name, held=held, ports=ports), spec, *tasks)
+
+    def after(name: str) -> list[api.ServiceDependency]:
+        condition = api.DEPENDENCY_CONDITION_COMPLETED
+        return [api.ServiceDependency(service_name=name, condition=condition)]
+
+    add("migrated_migrate", complete)
+    add("migrated_web", running, depends_on=after("migrated_migrate"))
+    add("blocked_migrate", failed)
+    add("blocked_web", held=True, depends_on=after("blocked_migrate"))
+    add("migrating_migrate", running)
+    add("migrating_web", held=True, depends_on=after("migrating_migrate"))
+    add("unhealthy_web", unhealthy)
+    add("weakened_web", unhealthy, running)
+    add("exited_db", running)
+    add("exited_web", complete, port=8080)
+    add("finished_script", complete)
+    add("nowhere_proxy", port=8081, global_service=api.GlobalService())
+    word_by_stack = {
+        "migrated": "Up",
+        "blocked": "Down",
+        "migrating": "Starting",
+        "unhealthy": "Down",
+        "weakened": "Up",
+        "exited": "Partly down",
+        "finished": "Idle",
+        "nowhere": "Down",
+    }
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        attention = page.get_by_role("region", name="Needs attention")
+        expect(attention).to_contain_text("Look at blocked, exited, nowhere and unhealthy.")
+        page.goto("/stacks")
+        for stack, word in word_by_stack.items():
+            expect(page.get_by_role("row", name=f"{stack} {word} ")).to_be_visible()
 
 
 @pytest.mark.parametrize("file", ["store.js", "app.css"])
