@@ -13,6 +13,8 @@ export const html = htm.bind(h);
 const RENDER_MS = 200;
 const RETRY_MS = 2000;
 const POLL_MS = 3000;
+// Scrolling changes a request many times a second, and only the last one is sent.
+const SETTLE_MS = 150;
 // Older rows of a stream are dropped, so that the page can stay open for days.
 const ROWS_KEPT = 5000;
 
@@ -82,28 +84,43 @@ export function useAnswer(method, request, version = null) {
 }
 
 /**
- * Return the latest answer of a method whose objects the feed doesn't have, and ask again regularly.
+ * Call a method regularly while the tab is visible. A null request makes no call.
+ * A stream would take one of the few calls that a person may keep open.
  * @param {string} method
- * @returns {{answer?: any, error?: string}}
+ * @param {object | null} request
+ * @returns {{answer?: any, failure?: any, isOutdated: boolean}} `answer` is the last one that arrived,
+ *   even after a failure. `isOutdated` is true if it belongs to an earlier request.
  */
-export function useList(method) {
-  const [result, setResult] = useState({});
+export function usePolled(method, request = {}, periodMs = POLL_MS) {
+  const key = JSON.stringify(request);
+  const [result, setResult] = useState(/** @type {{answer?: any, failure?: any, key?: string}} */ ({}));
   useEffect(() => {
-    let timer;
-    let isWanted = cluster.isConnected;
+    if (!request || !cluster.isConnected) return;
+    let isWanted = true;
+    let isAsking = false;
     const refresh = async () => {
+      if (document.hidden || isAsking || !isWanted) return;
+      isAsking = true;
       try {
-        if (!document.hidden) setResult({ answer: await ask(method, {}) });
+        const answer = await ask(method, request);
+        if (isWanted) setResult({ answer, key });
       } catch (/** @type {any} */ failure) {
-        setResult((old) => ({ ...old, error: failure.message }));
+        if (isWanted) setResult((old) => ({ ...old, failure }));
         isWanted &&= !failure.isRefused;
       }
-      if (isWanted) timer = setTimeout(refresh, POLL_MS);
+      isAsking = false;
     };
-    if (isWanted) refresh();
-    return () => ((isWanted = false), clearTimeout(timer));
-  }, [method, cluster.isConnected]);
-  return result;
+    const first = setTimeout(refresh, result.key ? SETTLE_MS : 0);
+    const later = setInterval(refresh, periodMs);
+    document.addEventListener("visibilitychange", refresh);
+    return () => {
+      isWanted = false;
+      clearTimeout(first);
+      clearInterval(later);
+      document.removeEventListener("visibilitychange", refresh);
+    };
+  }, [method, key, cluster.isConnected]);
+  return { ...result, isOutdated: result.key !== key };
 }
 
 /**

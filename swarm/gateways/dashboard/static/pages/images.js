@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { ago, bytes, compareText } from "../format.js";
-import { html, useList } from "../hooks.js";
+import { html, usePolled } from "../hooks.js";
 import { DigestsChoice, UsedBy } from "../parts/basics.js";
 import { TablePage, usedByColumn } from "../parts/table.js";
 import { cluster, listRevisions, nameOfNode } from "../store.js";
@@ -45,10 +45,10 @@ const DIGEST = { title: "Digest", width: "20%", value: (image) => image.digest }
 
 export function ImagesPage() {
   const [showsDigests, setShowsDigests] = useState(false);
-  const { answer, error } = useList("Images");
+  const { answer, failure } = usePolled("Images");
   return html`
     <${TablePage} label="Images" columns=${showsDigests ? [...COLUMNS, DIGEST] : COLUMNS} rows=${answer && listImages(answer.images)}
-      notices=${[error]} empty="There are no images.">
+      notices=${[failure?.message]} empty="There are no images.">
       <${DigestsChoice} checked=${showsDigests} onChange=${setShowsDigests} />
     <//>
   `;

@@ -1,7 +1,7 @@
 // The users with their rights and tokens, for admins.
 
 import { ago, compareText, date } from "../format.js";
-import { html, useList } from "../hooks.js";
+import { html, usePolled } from "../hooks.js";
 import { Badge } from "../parts/basics.js";
 import { TablePage } from "../parts/table.js";
 import { now } from "../store.js";
@@ -31,10 +31,10 @@ const Token = ({ id, description, expiresAt }) => html`
 `;
 
 export function UsersPage() {
-  const { answer, error } = useList("Users");
+  const { answer, failure } = usePolled("Users");
   const rows = answer?.users.toSorted((a, b) => compareText(a.name, b.name));
   return html`
-    <${TablePage} label="Users" columns=${COLUMNS} rows=${rows} notices=${[error]} empty="There are no users yet." />
+    <${TablePage} label="Users" columns=${COLUMNS} rows=${rows} notices=${[failure?.message]} empty="There are no users yet." />
     <p class="quiet">Add a user with <code>swarmctl user create</code>. Root on a manager is an admin without being a user.</p>
   `;
 }

@@ -1,7 +1,7 @@
 // The volumes of all nodes, with their sizes, their users and their last backups.
 
 import { ago, bytes } from "../format.js";
-import { html, useList } from "../hooks.js";
+import { html, usePolled } from "../hooks.js";
 import { Badge, NodeLink, Notices, UsedBy } from "../parts/basics.js";
 import { ChangeButton } from "../parts/plan.js";
 import { Table, TablePage, usedByColumn } from "../parts/table.js";
@@ -63,8 +63,8 @@ export function VolumesOf({ services, stack = "" }) {
 }
 
 function useVolumes() {
-  const { answer, error } = useList("Volumes");
-  const notices = [error, ...(answer?.warnings ?? [])];
+  const { answer, failure } = usePolled("Volumes");
+  const notices = [failure?.message, ...(answer?.warnings ?? [])];
   if (!answer) return { notices };
   // A task names the very volume that it has. A spec names volumes on any node, and also shared ones.
   const mounts = [...cluster.tasks.values()].flatMap((task) =>

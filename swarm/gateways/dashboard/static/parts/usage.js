@@ -2,14 +2,11 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { bytes, cores, timeOfDay } from "../format.js";
-import { html } from "../hooks.js";
-import { ask } from "../socket.js";
+import { html, usePolled } from "../hooks.js";
 
 // One call can measure this many nodes or services.
 export const MEASURED_MAX = 100;
 const REFRESH_MS = 10_000;
-// Scrolling changes the list of ids many times a second, and only the last list is asked for.
-const SETTLE_MS = 150;
 const HOUR_MS = 3_600_000;
 const CHART_HEIGHT = 64;
 
@@ -75,36 +72,14 @@ export function UsageCharts({ node, services = [] }) {
 }
 
 /**
- * Call "Usage" regularly while the tab is visible, and return the latest answer or `failure`.
- * `isOutdated` is true while the answer is still that of an earlier request.
- * A stream would take one of the few calls that a person may keep open.
+ * Return the latest answer of "Usage", or only `failure`, because old measurements would mislead.
  * @param {{nodes: string[], services: string[], history?: boolean}} request
  */
-function usePolledUsage(request) {
-  const key = JSON.stringify([request.nodes.toSorted(), request.services.toSorted()]);
-  const [answer, setAnswer] = useState(/** @type {any} */ ({}));
-  useEffect(() => {
-    if (!request.nodes.length && !request.services.length) return;
-    let isWanted = true;
-    let isAsking = false;
-    const refresh = async () => {
-      if (document.hidden || isAsking) return;
-      isAsking = true;
-      const result = await ask("Usage", request).catch((failure) => ({ failure }));
-      isAsking = false;
-      if (isWanted) setAnswer({ ...result, key });
-    };
-    const first = setTimeout(refresh, SETTLE_MS);
-    const later = setInterval(refresh, REFRESH_MS);
-    document.addEventListener("visibilitychange", refresh);
-    return () => {
-      isWanted = false;
-      clearTimeout(first);
-      clearInterval(later);
-      document.removeEventListener("visibilitychange", refresh);
-    };
-  }, [key]);
-  return { ...answer, isOutdated: answer.key !== key };
+function usePolledUsage({ nodes, services, history }) {
+  const request = { nodes: nodes.toSorted(), services: services.toSorted(), history };
+  const isEmpty = !nodes.length && !services.length;
+  const { answer, failure, isOutdated } = usePolled("Usage", isEmpty ? null : request, REFRESH_MS);
+  return failure ? { failure } : { ...answer, isOutdated };
 }
 
 /** @param {{resource: typeof RESOURCES[0], points?: Points, stepMs: number, capacity?: number, suffix: string}} props */
