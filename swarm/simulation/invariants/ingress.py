@@ -20,16 +20,14 @@ if TYPE_CHECKING:
 _POLL_S = 0.5
 # An agent may briefly keep routing to a stopped task, because the routing update may be delayed.
 _STALE_POLLS_MAX = 4
-# In a large cluster, the update also waits for the agent's next heartbeat.
-_HEARTBEAT_POLLS = 3
 
 
 def watch_backends(cluster: Cluster) -> Generator[float]:
     """Periodically check that agents soon learn about each change of a task."""
     seen: dict[tuple[str, int, str, int, str], int] = {}
-    polls_max = _STALE_POLLS_MAX + (0 if cluster.scenario.scale == Scale() else _HEARTBEAT_POLLS)
     while True:
         yield _POLL_S
+        polls_max = _STALE_POLLS_MAX + _count_heartbeat_polls(cluster)
         found: dict[tuple[str, int, str, int, str], int] = {}
         for name, machine in cluster.machines.items():
             agent = machine.agent
@@ -41,10 +39,22 @@ def watch_backends(cluster: Cluster) -> Generator[float]:
                     continue
                 key = (name, agent.epoch, manager.name, manager.epoch, backend.task_id)
                 found[key] = seen.get(key, 0) + 1
-                if found[key] == polls_max:
+                if found[key] >= polls_max:
                     task = f"task {short_id(backend.task_id)}"
                     raise Violation(rule, f"{name} has old news about {task}")
         seen = found
+
+
+def _count_heartbeat_polls(cluster: Cluster) -> int:
+    """Return how many polls an update may wait for the agent's next heartbeat.
+
+    Only a large cluster makes updates wait, and its heartbeat period grows as nodes join.
+    """
+    scale = cluster.scenario.scale
+    if scale == Scale():
+        return 0
+    period_s = max(1, len(cluster.machines) // scale.nodes_per_heartbeat_s)
+    return int(period_s / _POLL_S) + 1
 
 
 def _find_broken_rule(backend: TaskRoute, store: Store) -> str:
