@@ -132,7 +132,7 @@ def _check_label(view: View, text: str) -> str:
 
 
 def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
-    """Yield the volumes that have no backup, and the age of the others' backups."""
+    """Yield the volumes without a backup, the age of the others', and the nodes that hold them."""
     names_by_age: dict[str, list[str]] = {}
     rows = [row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted]
     for row in sorted(rows, key=lambda row: (row.backup.last.taken_at_ns, row.id)):
@@ -141,6 +141,9 @@ def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
             names_by_age.setdefault(describe_backup(row.backup, now_ns), []).append(name)
     for age, names in names_by_age.items():
         yield f"Volumes with {age}: {join_names(names, _VOLUMES_SHOWN_MAX)}."
+    targets = (target for target in view.rows(api.BackupTarget) if target.node_id)
+    for node, name in sorted((view.node_name(one.node_id), one.name) for one in targets):
+        yield f"If {node} is lost, so are the backups in {name}."
 
 
 def _describe_limits(view: View, request: api.DrillRequest) -> Iterator[str]:

@@ -530,14 +530,16 @@ def test_advice_after_a_restore_names_only_what_is_still_lost(cluster) -> None:
     assert cluster.pending("db").endswith("`swarmctl volume abandon wal`.")
 
 
-def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
+def test_drill_names_missing_and_endangered_backups(cluster) -> None:
+    add_target(cluster, "node:c", "near")
     start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
     back_up(cluster)
     copy = Store.from_image(cluster.store.snapshot(cluster.index, 1, api.ConfState()))
     drill = Drill(copy, api.DrillRequest(), cluster.ids, cluster.now_ns + 9 * HOUR_S * 10**9)
-    assert drill.overview.notes[:2] == [
+    assert drill.overview.notes[:3] == [
         "Volumes with no backup: files on b.",
         "Volumes with a backup from 9 hours ago: data on a, wal on a.",
+        "If c is lost, so are the backups in near.",
     ]
 
 
