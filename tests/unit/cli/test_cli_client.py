@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -264,28 +265,39 @@ def test_request_is_retried_until_there_is_a_leader(client_of, start, cluster) -
     assert len(only.calls) == 3
 
 
+@pytest.fixture
+def virtual_pauses(monkeypatch) -> None:
+    """Let the client's time pass only in its pauses, so that load can't use up its deadline."""
+    pauses_s: list[float] = []
+    clock = SimpleNamespace(monotonic=lambda: sum(pauses_s), sleep=pauses_s.append)
+    monkeypatch.setattr("swarm.client.connection.time", clock)
+    monkeypatch.setattr("swarm.client.connection._ROUND_PAUSE_S", 10.0)
+
+
+@pytest.mark.usefixtures("virtual_pauses")
 def test_request_times_out_without_a_leader(client_of, start) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
-    with client_of(only.host, deadline_s=0.4) as client:
+    with client_of(only.host) as client:
         with pytest.raises(SwarmError) as error:
             list_services(client)
-        assert error.value.message == "No answer within 0.4s: The swarm does not have a leader."
+        assert error.value.message == "No answer within 30s: The swarm does not have a leader."
         with pytest.raises(SwarmError) as error:
             client.services.remove("web")
     assert error.value.message == (
-        "No answer within 0.4s: The swarm does not have a leader. The change may or may not have "
+        "No answer within 30s: The swarm does not have a leader. The change may or may not have "
         "been made."
     )
 
 
+@pytest.mark.usefixtures("virtual_pauses")
 def test_manager_error_is_preferred_to_connection_error(client_of, start, sockets: Path) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
     gone = [f"unix://{sockets}/gone-{number}" for number in (1, 2)]
     hosts = (gone[0], only.host, gone[1])
     with (
-        client_of(*hosts, deadline_s=0.4) as client,
+        client_of(*hosts) as client,
         pytest.raises(SwarmError, match="The swarm does not have a leader"),
     ):
         list_services(client)
