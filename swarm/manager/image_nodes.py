@@ -139,7 +139,7 @@ class ImageNodes:
 
 
 async def _try_connecting(channel: grpc.aio.Channel, deadline: float) -> bool:
-    """Return True if the channel's first attempt succeeds before this time of the event loop."""
+    """Return True if the channel connects on its first try. `deadline` is in event loop time."""
     undecided = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
     with suppress(TimeoutError):
         async with asyncio.timeout_at(deadline):

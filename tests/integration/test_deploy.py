@@ -163,7 +163,7 @@ def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["install.sh", "uninstall.sh"])
 def test_scripts_ignore_a_token_and_a_chosen_context(tmp_path: Path, name: str) -> None:
-    """The scripts stop the process that swarmctl names, and make its node leave the cluster."""
+    """Otherwise the scripts could stop the wrong process, or make a remote node leave."""
     opening = (ROOT / "deploy" / name).read_text().partition("usage() {")[0]
     swarmctl = f"{sys.executable} -m swarm.cli"
     choose = f"{swarmctl} context create far --docker host=unix:///far; {swarmctl} context use far"

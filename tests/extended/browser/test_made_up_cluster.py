@@ -1,4 +1,4 @@
-"""The page with names that managers would refuse, with rare states, lost files and many nodes."""
+"""Tests the page with hostile names, rare states, lost files and very many nodes."""
 
 from contextlib import ExitStack
 from urllib.parse import quote

@@ -132,7 +132,7 @@ def _check_label(view: View, text: str) -> str:
 
 
 def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
-    """Yield the volumes without a backup, the age of the others', and the nodes that hold them."""
+    """Yield the age of each volume's backup, and the nodes whose loss would destroy backups."""
     names_by_age: dict[str, list[str]] = {}
     rows = [row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted]
     for row in sorted(rows, key=lambda row: (row.backup.last.taken_at_ns, row.id)):
