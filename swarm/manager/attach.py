@@ -19,7 +19,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.host.background import cancel_and_wait
-from swarm.manager.core.validate import ErrorCode, InvalidRequest
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import AgentSession, Manager
 from swarm.model.limits import SPARE_ATTACH_STREAMS_PER_NODE_MAX

@@ -12,7 +12,7 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.host.background import Background
 from swarm.host.sockets.unix_path import short_path
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.model.local_calls import CONTROL_SOCKET
 

@@ -16,8 +16,8 @@ from typing import Any
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background, cancel_and_wait
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
 from swarm.node import bootstrap, errors

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core import requests
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.requests import LEADER_POLL_S, ForwardToLeader, HandleLocally, Route
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.simulation.loop import Signal, Wait, first_of
 from swarm.simulation.manager_host import ManagerHost

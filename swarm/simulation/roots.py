@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarm import api
-from swarm.manager.core import root_rotation
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import FailedPrecondition, stolen
+from swarm.manager.core.validate import roots, stolen
 from swarm.model.limits import FORMER_ROOTS_MAX
 from swarm.simulation import control
 
@@ -38,14 +38,14 @@ class RootFaults:
             "stolen_manager": (4.0, self._steal_manager),
         }
 
-    def _create_root(self, cluster: api.Cluster) -> root_rotation.NewRoot:
+    def _create_root(self, cluster: api.Cluster) -> roots.NewRoot:
         root = b"%d" % (int(cluster.root_certificate_pem) + 1)
         key = b"<root key %d>" % self._cluster.new_number()
-        return root_rotation.NewRoot(root, b"", key, "", "")
+        return roots.NewRoot(root, b"", key, "", "")
 
     def _rotate_root(self) -> control.Steps:
         def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
-            return root_rotation.begin_rotation(view, self._create_root, "op", now_ns, force=False)
+            return roots.begin_rotation(view, self._create_root, "op", now_ns, force=False)
 
         # A manager that misses the rotation must delay its end.
         late = self._cluster.pick_manager(self._rng) if self._rng.random() < 0.3 else None
@@ -72,7 +72,7 @@ class RootFaults:
         keys = stolen.NewKeys(self._create_root, lambda _: "", "")
 
         def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
-            if view.node(machine.name) is None or root_rotation.is_leaving(view, machine.name):
+            if view.node(machine.name) is None or roots.is_leaving(view, machine.name):
                 raise FailedPrecondition("there is no next step")
             reachable = [host.raft_id for host in cluster.managers()]
             return stolen.next_step(view, request, reachable, keys, "op", now_ns)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, containers, service
+from swarm.manager.core.validate import containers, service
 from swarm.model.containers import is_stopped, new_container_spec
 from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND

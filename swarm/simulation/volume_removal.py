@@ -5,8 +5,9 @@ from __future__ import annotations
 import random
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import View
-from swarm.manager.core.validate import InvalidRequest, volumes
+from swarm.manager.core.validate import volumes
 from swarm.model.tasks import is_terminal
 from swarm.simulation import control
 from swarm.simulation.violation import Violation

@@ -9,9 +9,9 @@ import grpc.aio
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
-from swarm.manager.core.validate import FailedPrecondition, InvalidRequest
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.storage.backup import BackupError, BackupWriter, check_passphrase
 from swarm.model.units import join_names

@@ -22,7 +22,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.manager.api.callers import FORWARDED_FOR
 from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Check, Context, status_of
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 
 # A batch is sent once it reaches this size. A larger request uses its own gRPC call, because it
 # would delay the other calls and could break the shared stream.

@@ -21,8 +21,7 @@ from swarm.manager.api.callers import CallContext, identify_call
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.interceptor import Check, Context
 from swarm.manager.core import audit, rights
-from swarm.manager.core.validate import ErrorCode, InvalidRequest
-from swarm.manager.core.validate.errors import Refused
+from swarm.manager.core.errors import ErrorCode, InvalidRequest, Refused
 from swarm.manager.errors import Unavailable
 from swarm.model.messages import copy_with
 from swarm.security.certificates import Role

@@ -11,8 +11,9 @@ import grpc.aio
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import InvalidRequest, images, registry
+from swarm.manager.core.validate import images, registry
 from swarm.manager.core.validate.images import Removal
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes, Upload

@@ -6,7 +6,7 @@ from typing import Any
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, FROM_USER, REQUEST_BYTES_MAX
 from swarm.model.message_limits import clamp_message
 

@@ -15,8 +15,7 @@ import grpc.aio
 
 from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.incoming import read_request, read_requests, safe_parser
-from swarm.manager.core.validate import ErrorCode, InvalidRequest
-from swarm.manager.core.validate.errors import ChangedSincePlan
+from swarm.manager.core.errors import ChangedSincePlan, ErrorCode, InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.model.limits import REQUESTS_PER_NODE_MAX, WAITING_REQUESTS_PER_NODE_MAX
 from swarm.security.errors import AccessDenied, SecurityError

@@ -19,8 +19,9 @@ from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.dispatcher.sessions import manager_addresses
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View, precondition
-from swarm.manager.core.validate import ErrorCode, FailedPrecondition, InvalidRequest, node
+from swarm.manager.core.validate import node
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import NODE_ROLE

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
-from swarm.manager.core import root_rotation
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import stolen
+from swarm.manager.core.validate.roots import NewRoot, begin_rotation, is_leaving
 from swarm.model import roots
 from swarm.security.certificates import KeyPair, create_root, cross_sign
 from swarm.security.key_lock import generate_unlock_key
@@ -21,7 +21,7 @@ class RootMethods(ControlRequests):
         self, request: api.RotateRootRequest, caller: api.Caller
     ) -> api.RotateRootResponse:
         def build() -> api.Transaction:
-            return root_rotation.begin_rotation(
+            return begin_rotation(
                 self.store, _create_next_root, caller.who, time.time_ns(), force=request.force
             )
 
@@ -41,20 +41,18 @@ class RootMethods(ControlRequests):
 
         await self.manager.read(READ_TIMEOUT_S)
         node_id = request.reference = stolen.find_node_id(self.store, request.reference)
-        if self.store.node(node_id) is not None and not root_rotation.is_leaving(
-            self.store, node_id
-        ):
+        if self.store.node(node_id) is not None and not is_leaving(self.store, node_id):
             await self.commit(caller, request.request_id, build)
         record = stolen.find_record(self.store, node_id)
         exposure = record and stolen.find_exposure(self.store, record, time.time_ns())
         return api.RemoveStolenNodeResponse(node_id=node_id, removed=record, exposure=exposure)
 
 
-def _create_next_root(cluster: api.Cluster) -> root_rotation.NewRoot:
+def _create_next_root(cluster: api.Cluster) -> NewRoot:
     now = datetime.now(UTC)
     old = KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem)
     new = create_root(cluster.id, now=now)
-    return root_rotation.NewRoot(
+    return NewRoot(
         certificate_pem=new.certificate_pem,
         cross_certificate_pem=cross_sign(old, new.certificate_pem, now=now),
         key_pem=new.key_pem,

@@ -12,12 +12,12 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.store import View, is_down, redacted
 from swarm.manager.core.transfers.steps import open_as_owner
 from swarm.manager.core.transfers.turns import waits_for
 from swarm.manager.core.validate import backup_targets, objects, transfers
-from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.image_nodes import ImageNodes

@@ -8,7 +8,8 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core import rights
 from swarm.manager.core.dispatcher.sessions import manager_addresses
-from swarm.manager.core.validate import FailedPrecondition, InvalidRequest, resolve, users
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
+from swarm.manager.core.validate import resolve, users
 from swarm.model.roots import root_id_of
 from swarm.security.certificates import KeyPair, issue_user_certificate, key_id_of_request
 from swarm.security.errors import SecurityError

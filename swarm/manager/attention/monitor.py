@@ -7,7 +7,7 @@ import time
 from swarm import api
 from swarm.host.background import Background
 from swarm.manager.core.attention.tracker import ProblemTracker
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.manager import Manager
 from swarm.manager.rehearsals import Rehearsals
 

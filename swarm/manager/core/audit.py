@@ -10,11 +10,12 @@ from typing import Any
 from google.protobuf.message import Message
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.ownership import RowChange, row_changes, stacks_of_change
 from swarm.manager.core.rights import is_admin, stacks_named_by
-from swarm.manager.core.rights.ownership import RowChange, row_changes, stacks_of_change
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
-from swarm.manager.core.validate import InvalidRequest, containers, resolve
+from swarm.manager.core.validate import containers, resolve
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
 from swarm.model.modes import replicas_in

@@ -11,11 +11,10 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core import audit, rights
+from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error, result_of
 from swarm.manager.core.store import Store, precondition
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.ids import id_from_number
-from swarm.manager.core.validate import ErrorCode, InvalidRequest
-from swarm.manager.core.validate.errors import rejection_error, result_of
 from swarm.manager.core.validate.releases import preserve_results
 
 _ATTEMPTS = 5

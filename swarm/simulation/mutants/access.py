@@ -7,8 +7,8 @@ import dataclasses
 from typing import Any
 
 from swarm import api
-from swarm.manager.core import requests
-from swarm.manager.core.rights import ownership, transactions
+from swarm.manager.core import ownership, requests
+from swarm.manager.core.rights import transactions
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.store import Store, View
 from swarm.simulation.patching import Real, mutant

@@ -33,4 +33,4 @@ def old_session_marks_down(
 stub("stranded-task-stopped", slots.stranded_task, returns=None)
 
 # This planted bug assigns a replacement although the task that it replaces has returned.
-stub("returned-task-replaced", scheduler.is_withheld, returns=False)
+stub("returned-task-replaced", scheduler.is_unneeded, returns=False)

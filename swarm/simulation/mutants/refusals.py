@@ -8,9 +8,9 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core import requests
+from swarm.manager.core.errors import rejection_error
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.results import RequestMemory
-from swarm.manager.core.validate.errors import rejection_error
 from swarm.simulation.patching import Real, mutant
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.manager.core import root_rotation
 from swarm.manager.core.store import View, is_down
+from swarm.manager.core.validate import roots
 from swarm.simulation.patching import Real, mutant, stub
 
 
@@ -17,4 +18,4 @@ def rotation_ends_early(real: Real, view: View, cluster: api.Cluster) -> Iterato
 
 
 # This planted bug rotates the root before the stolen manager has left the Raft group.
-stub("thief-gets-new-root", root_rotation.is_leaving, returns=False)
+stub("thief-gets-new-root", roots.is_leaving, returns=False)

@@ -15,7 +15,7 @@ from swarm import api
 from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.attach import AttachBroker
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import REQUEST_BYTES_MAX
 
 TOO_LARGE = bytes(REQUEST_BYTES_MAX + 1)

@@ -14,8 +14,8 @@ from swarm.manager.api.nodes import NodeMethods
 from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.api.watch import WatchMethods
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.task_counts import TaskCount
-from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.watches import Watches
 
 TASKS = [api.Task(id=f"t{number}") for number in range(2000)]

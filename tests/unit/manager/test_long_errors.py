@@ -13,7 +13,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
     add_DispatcherServicer_to_server,
 )
 from swarm.manager.api.interceptor import Interceptor
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import ERROR_LENGTH_MAX
 
 

@@ -12,8 +12,8 @@ from swarm import api
 from swarm.manager import agents
 from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.volumes import VolumeMethods
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
-from swarm.manager.core.validate import InvalidRequest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -10,10 +10,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from ipaddress import IPv4Address
 
 from swarm import api
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.manager.core.store.kinds import by_number
-from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.model.containers import has_virtual_addresses
 from swarm.model.networks import (
     NODE_NUMBER_MAX,

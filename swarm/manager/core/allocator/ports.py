@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.data_paths import data_path_port
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
-from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.model.messages import copy_with
 from swarm.model.networks import registry_port
 

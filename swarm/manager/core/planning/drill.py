@@ -10,12 +10,13 @@ from collections.abc import Callable, Collection, Iterator
 from difflib import get_close_matches
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.findings import Aftermath, running_tasks
 from swarm.manager.core.scheduler.constraint import label_key, value_of
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
-from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.manager.core.validate import resolve
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.records import current_spec, node_name, unique_name
 from swarm.model.messages import copy_with

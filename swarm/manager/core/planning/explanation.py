@@ -17,6 +17,7 @@ from swarm.manager.core.attention.problems import (
     problems_of_service,
 )
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator import rebalance
 from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
@@ -30,11 +31,11 @@ from swarm.manager.core.scheduler.explain import (
 from swarm.manager.core.scheduler.filters import rejections_by_node
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, count_nodes, is_active
 from swarm.manager.core.scheduler.ranking import Rankings
-from swarm.manager.core.scheduler.scheduler import is_withheld, needs_node, outgoing_before
+from swarm.manager.core.scheduler.scheduler import is_unneeded, needs_node, outgoing_before
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.volume_writers import warn_of_writers
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
@@ -504,7 +505,7 @@ def waiting_groups(
     view: View, tasks: Sequence[api.Task], nodes: NodeSet | None = None
 ) -> list[api.WaitingTasks]:
     """Group pending tasks by service revision and required nodes, and explain each group."""
-    tasks = [task for task in tasks if not is_withheld(view, task)]
+    tasks = [task for task in tasks if not is_unneeded(view, task)]
     if not tasks:
         return []
     counted = nodes or count_nodes(view)

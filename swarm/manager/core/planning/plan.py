@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
 from swarm.manager.core.rights import check_transaction
@@ -17,7 +18,6 @@ from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.validate import (
-    InvalidRequest,
     canaries,
     node,
     resolve,
@@ -26,7 +26,6 @@ from swarm.manager.core.validate import (
     stack_rollback,
     volume_choices,
 )
-from swarm.manager.core.validate.errors import rejection_error
 from swarm.manager.core.validate.objects import remove
 from swarm.manager.core.validate.release_result import result_of
 from swarm.manager.core.volumes.records import current_spec

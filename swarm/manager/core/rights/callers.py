@@ -3,9 +3,9 @@
 from datetime import UTC, datetime
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_token
-from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.model.units import NS_PER_SECOND
 
 _ROLE_BY_KIND = {

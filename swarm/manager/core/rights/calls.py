@@ -11,13 +11,14 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.rights.callers import is_admin
-from swarm.manager.core.rights.ownership import (
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.ownership import (
     stack_of_image_name,
     stack_of_row,
     stack_of_service_name,
     stack_of_volume,
 )
+from swarm.manager.core.rights.callers import is_admin
 from swarm.manager.core.rights.refusals import ask_for, refuse, require_stack
 from swarm.manager.core.rights.transactions import (
     check_image_name,
@@ -26,7 +27,7 @@ from swarm.manager.core.rights.transactions import (
     require_no_excess,
 )
 from swarm.manager.core.store import StoreObject, View, noun_of
-from swarm.manager.core.validate import InvalidRequest, images, objects, resolve, transfers
+from swarm.manager.core.validate import images, objects, resolve, transfers
 from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.isolation import confines_nothing

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from swarm import api
-from swarm.manager.core.validate.errors import Refused
+from swarm.manager.core.errors import Refused
 from swarm.model.stacks import owns_stack
 
 ASK_ADMIN = "Ask an admin to do it."

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.rights.ownership import stack_of_row, stack_of_service_name
+from swarm.manager.core.ownership import stack_of_row, stack_of_service_name
 from swarm.manager.core.rights.refusals import Excess, ask_for, describe_foreign
 from swarm.manager.core.store import StoreObject, View
 from swarm.model.docker import certificate_configs

@@ -3,8 +3,7 @@
 from collections.abc import Mapping
 
 from swarm import api
-from swarm.manager.core.rights.callers import is_admin
-from swarm.manager.core.rights.ownership import (
+from swarm.manager.core.ownership import (
     RowChange,
     changed_image_names,
     check_not_nested,
@@ -15,6 +14,7 @@ from swarm.manager.core.rights.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
+from swarm.manager.core.rights.callers import is_admin
 from swarm.manager.core.rights.refusals import (
     ask_for,
     example_stack,

@@ -10,7 +10,7 @@ from functools import cache, partial
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.rights.ownership import (
+from swarm.manager.core.ownership import (
     stack_of_row,
     stack_of_service,
     stack_of_service_name,

@@ -77,7 +77,7 @@ def stranded_before(view: View, task: api.Task) -> api.Task | None:
     return old if old is not None and is_desired_running(old) else None
 
 
-def is_withheld(view: View, task: api.Task) -> bool:
+def is_unneeded(view: View, task: api.Task) -> bool:
     """Return True if the task gets no node, because the task that it replaces has returned."""
     old = stranded_before(view, task)
     return old is not None and not is_down(view.node(old.node_id))
@@ -323,7 +323,7 @@ class Scheduler:
         while ids and len(tasks) < most:
             task_id, _ = ids.popitem(last=False)
             task = draft.task(task_id)
-            if task is None or is_removed or not needs_node(task) or is_withheld(draft, task):
+            if task is None or is_removed or not needs_node(task) or is_unneeded(draft, task):
                 self._group_of.pop(task_id, None)
             elif is_mixed and volume_affinity.affinity_of(draft, self.nodes, task) is not None:
                 # The task leaves its group, whose tasks can run anywhere.

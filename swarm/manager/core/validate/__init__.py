@@ -2,7 +2,3 @@
 
 There is one module per object type. Invalid requests raise `InvalidRequest`.
 """
-
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
-
-__all__ = ["ErrorCode", "FailedPrecondition", "InvalidRequest"]

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 
-from swarm.manager.core.validate.errors import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import NAME_LENGTH_MAX
 
 _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")

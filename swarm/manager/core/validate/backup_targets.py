@@ -5,10 +5,10 @@ import re
 from collections.abc import Iterator
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_name
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.records import unique_name
 from swarm.model.limits import BACKUP_TARGETS_MAX

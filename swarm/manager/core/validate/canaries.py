@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import releases, resolve, service, stack, stack_rollback
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.release_result import runs_alike, specs_of
 from swarm.manager.core.volumes.records import current_spec
 from swarm.model.updates import has_canary, without_canary

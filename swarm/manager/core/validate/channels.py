@@ -3,10 +3,10 @@
 import re
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_name
-from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model.limits import CHANNELS_MAX
 
 _URL = re.compile(r"([a-zA-Z][a-zA-Z0-9]{0,31})://\S+")

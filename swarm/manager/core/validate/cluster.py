@@ -2,15 +2,15 @@
 
 from swarm import api
 from swarm.manager.core.allocator.subnets import default_ingress
-from swarm.manager.core.store import View
-from swarm.manager.core.store.snapshot import FEATURE_LEVEL
-from swarm.manager.core.validate import networks, objects
-from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.validate.errors import (
+from swarm.manager.core.errors import (
     FailedPrecondition,
     InvalidRequest,
     out_of_sequence,
 )
+from swarm.manager.core.store import View
+from swarm.manager.core.store.snapshot import FEATURE_LEVEL
+from swarm.manager.core.validate import networks, objects
+from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.node import new_node
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX
 from swarm.model.messages import copy_with

@@ -6,8 +6,8 @@ from ipaddress import ip_address
 from typing import TypeVar
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.manager.core.validate.images import parse_reference
 from swarm.model import container_values
 from swarm.model.devices import ALL_DEVICES, check_device

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.manager.core.allocator.revision import next_revision
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.store import Draft, View, is_down, precondition
 from swarm.manager.core.store.ports import port_key
 from swarm.manager.core.validate import objects
-from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.containers import Container, is_container, is_stopped
 from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.messages import copy_with

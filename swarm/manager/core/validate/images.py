@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_image
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.store.tables import revisions_in_use
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE

@@ -10,12 +10,12 @@ from swarm.manager.core.allocator.subnets import (
     pick_ingress_subnet,
     pick_subnet,
 )
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
 from swarm.manager.core.store.kinds import by_route
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_labels, check_name
-from swarm.manager.core.validate.errors import FailedPrecondition, InvalidRequest
 from swarm.model import networks
 from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import (

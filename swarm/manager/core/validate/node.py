@@ -4,10 +4,11 @@ from collections.abc import Collection
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core import errors
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.store import View, precondition
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
-from swarm.manager.core.validate import errors, objects, volume_choices
+from swarm.manager.core.validate import objects, volume_choices
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.volumes import records
 from swarm.model.messages import copy_with

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 
 from swarm import api
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
-from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.model.isolation import find_container_need, runs_only_demo
 from swarm.model.runtimes import CONTAINERS_HINT
 

@@ -1,10 +1,10 @@
 """Transactions that create, replace and remove a stored object of any type."""
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of, table_of
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 
 
 def require(view: View, row_type: type[Row], key: str) -> Row:

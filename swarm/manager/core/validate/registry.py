@@ -5,9 +5,9 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import objects
-from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.limits import REGISTRY_HOSTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import registry_port

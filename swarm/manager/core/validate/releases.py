@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
-from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.release_result import (
     result_of,
     runs_alike,

@@ -4,9 +4,9 @@ from collections.abc import Collection, Iterable
 from typing import Any
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of
-from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.tasks import is_desired_running
 

@@ -7,8 +7,8 @@ import posixpath
 from collections.abc import Iterator
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.stack_versions import newest
 from swarm.model import defaults
 from swarm.model.file_target import FILE_PERMISSIONS, SECRETS_FOLDER, target_path

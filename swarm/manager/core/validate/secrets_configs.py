@@ -7,10 +7,10 @@ import re
 from copy import deepcopy
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest, out_of_sequence
 from swarm.manager.core.store import Ids, View, noun_of, table_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.validate.errors import InvalidRequest, out_of_sequence
 
 # Secrets and configs must be smaller than these sizes, as in Docker.
 SECRET_BYTES_END = 500 << 10

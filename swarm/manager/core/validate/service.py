@@ -11,6 +11,12 @@ from swarm.manager.core.allocator.revision import (
     with_endpoints,
 )
 from swarm.manager.core.entry_order import keep_entry_order
+from swarm.manager.core.errors import (
+    ChangedSincePlan,
+    FailedPrecondition,
+    InvalidRequest,
+    out_of_sequence,
+)
 from swarm.manager.core.orchestrator import runs
 from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.store import Ids, View, precondition, revision_id
@@ -29,12 +35,6 @@ from swarm.manager.core.validate import (
 )
 from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.validate.backup_targets import warn_of_missing_target
-from swarm.manager.core.validate.errors import (
-    ChangedSincePlan,
-    FailedPrecondition,
-    InvalidRequest,
-    out_of_sequence,
-)
 from swarm.model import defaults
 from swarm.model.autoscaling import most_replicas, policy_of
 from swarm.model.containers import is_container

@@ -6,10 +6,10 @@ Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 import re
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.scheduler.constraint import InvalidConstraint, label_key, parse_all
 from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
-from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model import restart, settings
 from swarm.model.autoscaling import policy_of
 from swarm.model.containers import is_container

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TypeVar
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import (
     find_cycle,
     is_held_by_failure,
@@ -31,7 +32,6 @@ from swarm.manager.core.validate import (
     service,
     stack_versions,
 )
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_scaled_to_zero

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from swarm import api
+from swarm.manager.core.errors import ChangedSincePlan, FailedPrecondition
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.validate import releases, service, stack
-from swarm.manager.core.validate.errors import ChangedSincePlan, FailedPrecondition
 from swarm.manager.core.validate.release_result import has_completed, one_shot_names, result_of
 from swarm.model.messages import copy_with
 from swarm.model.networks import overlay_networks_of

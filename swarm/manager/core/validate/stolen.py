@@ -9,10 +9,11 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core import root_rotation
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import Row, by_node
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
-from swarm.manager.core.validate import ErrorCode, FailedPrecondition, InvalidRequest, node, resolve
+from swarm.manager.core.validate import node, resolve, roots
 from swarm.manager.core.validate.cluster import require_cluster
 from swarm.manager.core.volumes import records
 from swarm.model.limits import STOLEN_NODES_MAX
@@ -23,7 +24,7 @@ from swarm.model.messages import copy_with
 class NewKeys:
     """The sources of new keys. `create_token` takes the root certificate."""
 
-    create_root: root_rotation.CreateRoot
+    create_root: roots.CreateRoot
     create_token: Callable[[bytes], str]
     unlock_key: str = field(repr=False)
 
@@ -70,14 +71,14 @@ def next_step(
         )
     if record.was_manager:
         command = f"node rm --stolen --force {record.hostname}"
-        root_rotation.check_oldest_root(
+        roots.check_oldest_root(
             view, now_ns, command, force=request.force, except_node_id=stolen.id
         )
     if is_manager:
         spec = copy_with(stolen.spec, role=api.NODE_ROLE_WORKER)
         return node.update(view, stolen.id, 0, spec, reachable_raft_ids, who)
     if record.was_manager:
-        cluster = root_rotation.with_new_root(view, keys.create_root)
+        cluster = roots.with_new_root(view, keys.create_root)
         cluster.secrets.unlock_key = keys.unlock_key if cluster.spec.auto_lock else ""
     else:
         cluster = copy_with(require_cluster(view))

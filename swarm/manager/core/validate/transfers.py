@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_owner
@@ -13,7 +14,6 @@ from swarm.manager.core.transfers.obstacles import choose_destination, find_obst
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_name
 from swarm.manager.core.validate.backup_targets import find_target
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.volume_choices import find_on_node, full_name
 from swarm.manager.core.validate.volumes import check_volume_name
 from swarm.manager.core.volumes import records

@@ -3,17 +3,17 @@
 import re
 
 from swarm import api
-from swarm.manager.core.rights.ownership import check_no_nested_stack
-from swarm.manager.core.store import Ids, View
-from swarm.manager.core.store.kinds import by_token
-from swarm.manager.core.validate import objects
-from swarm.manager.core.validate.annotations import check_labels, check_name
-from swarm.manager.core.validate.errors import (
+from swarm.manager.core.errors import (
     ErrorCode,
     FailedPrecondition,
     InvalidRequest,
     out_of_sequence,
 )
+from swarm.manager.core.ownership import check_no_nested_stack
+from swarm.manager.core.store import Ids, View
+from swarm.manager.core.store.kinds import by_token
+from swarm.manager.core.validate import objects
+from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.model.limits import PORT_MAX, TOKENS_PER_USER_MAX, USERS_MAX, time_after
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_HOUR

@@ -3,10 +3,10 @@
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import replacement_of, wrap
 from swarm.manager.core.validate import resolve
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with

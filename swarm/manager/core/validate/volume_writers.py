@@ -8,8 +8,8 @@ import posixpath
 from collections.abc import Iterator
 
 from swarm import api
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
-from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.manager.core.volumes import records
 from swarm.model.autoscaling import most_replicas
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES

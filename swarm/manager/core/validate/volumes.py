@@ -10,11 +10,11 @@ from functools import cache, partial
 from itertools import chain
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View, is_down
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers

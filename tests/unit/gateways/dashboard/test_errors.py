@@ -7,7 +7,7 @@ from swarm.client.channels import CallError, StatusCode
 from swarm.client.connection import from_rpc_error
 from swarm.client.errors import OutdatedPlanError, UnavailableError
 from swarm.manager.api.interceptor import status_of
-from swarm.manager.core.validate.errors import ChangedSincePlan, InvalidRequest
+from swarm.manager.core.errors import ChangedSincePlan, InvalidRequest
 from swarm.manager.errors import Unavailable
 
 

@@ -6,9 +6,10 @@ import pytest
 
 from swarm import api
 from swarm.manager.core import audit, requests, rights
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.manager.core.store import audit as audit_log
-from swarm.manager.core.validate import InvalidRequest, secrets_configs, service, users
+from swarm.manager.core.validate import secrets_configs, service, users
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_HOUR

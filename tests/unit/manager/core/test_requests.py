@@ -8,9 +8,9 @@ import pytest
 
 from swarm import api
 from swarm.manager.core import requests
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.requests import ForwardToLeader, HandleLocally, NoLeader, RequestIds, Route
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from tests.support.users import ROOT
 
 

@@ -9,9 +9,10 @@ from swarm import api
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.core import audit, root_rotation
 from swarm.manager.core.attention.problems import problems_of_cluster
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.store.objects import replacement_of
-from swarm.manager.core.validate import InvalidRequest, objects, stolen
+from swarm.manager.core.validate import objects, roots, stolen
 from swarm.model.docker.cluster import cluster_to_json
 from swarm.model.messages import copy_with
 from swarm.model.roots import is_rotating, root_id_of, trusted_root_ids, trusted_roots
@@ -20,9 +21,9 @@ MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 NOW_NS = 10**18
 
 
-def next_root(cluster: api.Cluster) -> root_rotation.NewRoot:
+def next_root(cluster: api.Cluster) -> roots.NewRoot:
     root = b"%d" % (int(cluster.root_certificate_pem) + 1)
-    return root_rotation.NewRoot(root, b"cross", b"key" + root, f"w{root}", f"m{root}")
+    return roots.NewRoot(root, b"cross", b"key" + root, f"w{root}", f"m{root}")
 
 
 class World(Store):
@@ -58,7 +59,7 @@ class World(Store):
         self.change(self.node(name), status=api.NodeStatus(state=api.NODE_STATE_DOWN))
 
     def rotate(self, *, force: bool = False) -> None:
-        self.commit(root_rotation.begin_rotation(self, next_root, "anna", NOW_NS, force=force))
+        self.commit(roots.begin_rotation(self, next_root, "anna", NOW_NS, force=force))
 
     def renew(self, names: str) -> None:
         """Let these nodes report the trusted roots, and then run the reconciler's step."""
@@ -95,7 +96,7 @@ def test_rotation_waits_for_managers_and_ready_workers(world: World) -> None:
 
 
 def test_rotation_has_a_readable_record(world: World) -> None:
-    transaction = root_rotation.begin_rotation(world, next_root, "anna", NOW_NS, force=False)
+    transaction = roots.begin_rotation(world, next_root, "anna", NOW_NS, force=False)
     record = audit.describe_transaction(world, api.Caller(method="RotateRoot"), transaction)
     assert record.action == "ca --rotate"
     assert record.details == "cluster: root key, worker token, manager token replaced"

@@ -5,9 +5,10 @@ import hashlib
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.objects import replacement_of
-from swarm.manager.core.validate import InvalidRequest, volume_choices, volume_writers, volumes
 from swarm.manager.core.validate import node as nodes
+from swarm.manager.core.validate import volume_choices, volume_writers, volumes
 from swarm.manager.core.volumes import records
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale

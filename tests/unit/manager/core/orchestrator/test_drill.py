@@ -3,9 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import InvalidRequest
 from swarm.model.containers import new_container_spec
 from tests.support.small_cluster import GIB, SmallCluster
 from tests.unit.manager.core.orchestrator.test_networks import (

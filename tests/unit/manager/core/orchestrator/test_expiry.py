@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import service as validate
 
 SECOND = 1_000_000_000

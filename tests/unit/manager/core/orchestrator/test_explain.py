@@ -3,9 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import InvalidRequest
 
 CPU = 1_000_000_000
 GIB = 1 << 30

@@ -13,11 +13,11 @@ from swarm.client.operations.names import random_name
 from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.views import task_view
-from swarm.manager.core import audit, rights
+from swarm.manager.core import audit, ownership, rights
 from swarm.manager.core.cluster_events import events_of
-from swarm.manager.core.rights import calls, ownership, visible_fields
-from swarm.manager.core.validate import InvalidRequest, objects
-from swarm.manager.core.validate.errors import Refused
+from swarm.manager.core.errors import InvalidRequest, Refused
+from swarm.manager.core.rights import calls, visible_fields
+from swarm.manager.core.validate import objects
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import MARKER, StacksWithUsers, spec_of, stack_request

@@ -4,11 +4,10 @@ import pytest
 from google.protobuf.descriptor import Descriptor
 
 from swarm import api
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.rights import specs
 from swarm.manager.core.validate import (
-    FailedPrecondition,
-    InvalidRequest,
     images,
     networks,
     objects,
@@ -18,7 +17,6 @@ from swarm.manager.core.validate import (
     stack_rollback,
     volumes,
 )
-from swarm.manager.core.validate.errors import Refused
 from swarm.model.limits import IMAGE_NAMES_MAX
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import StacksWithUsers, named, spec_of, stack_request

@@ -3,8 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
-from swarm.manager.core.validate import InvalidRequest, containers
+from swarm.manager.core.validate import containers
 from swarm.model.containers import is_stopped, new_container_spec
 from tests.support.small_cluster import SECOND, SmallCluster
 

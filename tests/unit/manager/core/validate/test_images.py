@@ -7,9 +7,10 @@ from random import Random
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.store.objects import wrap
-from swarm.manager.core.validate import InvalidRequest, images, service
+from swarm.manager.core.validate import images, service
 from swarm.model.limits import BUILD_DIGESTS_MAX
 
 A, B = "sha256:" + "a" * 64, "sha256:" + "b" * 64

@@ -5,8 +5,9 @@ import random
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.validate import InvalidRequest, node_support, objects, service
+from swarm.manager.core.validate import node_support, objects, service
 
 IDS = RandomIds(random.Random(1).getrandbits)
 DEMO = {"image": "swarm/demo"}

@@ -7,8 +7,9 @@ from random import Random
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.validate import InvalidRequest, images, objects, registry, service
+from swarm.manager.core.validate import images, objects, registry, service
 from swarm.model.limits import REGISTRY_HOSTS_MAX
 
 DIGEST = "sha256:" + "a" * 64

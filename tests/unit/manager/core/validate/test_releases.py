@@ -4,12 +4,12 @@ import pytest
 
 from swarm import api
 from swarm.manager.core import requests
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.retention import KEPT_REVISIONS
 from swarm.manager.core.validate import (
-    InvalidRequest,
     images,
     objects,
     releases,

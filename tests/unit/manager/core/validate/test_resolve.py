@@ -5,8 +5,9 @@ from collections.abc import Callable
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Draft, Store
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
+from swarm.manager.core.validate import resolve
 
 
 @pytest.fixture

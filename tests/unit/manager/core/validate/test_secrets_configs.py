@@ -5,14 +5,9 @@ from random import Random
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Draft, RandomIds, Store
-from swarm.manager.core.validate import (
-    ErrorCode,
-    InvalidRequest,
-    objects,
-    secrets_configs,
-    service,
-)
+from swarm.manager.core.validate import objects, secrets_configs, service
 from swarm.model.messages import copy_with
 
 WHO = "uid 7"

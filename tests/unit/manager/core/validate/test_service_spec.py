@@ -6,7 +6,7 @@ import pytest
 from google.protobuf.text_format import Parse
 
 from swarm import api
-from swarm.manager.core.validate import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate.service_spec import check, warnings_about
 from swarm.model.defaults import with_defaults
 

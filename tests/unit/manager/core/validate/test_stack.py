@@ -7,9 +7,10 @@ from unittest.mock import Mock
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import RandomIds, Store, redacted
-from swarm.manager.core.validate import InvalidRequest, releases, service, stack, stack_versions
+from swarm.manager.core.validate import releases, service, stack, stack_versions
 
 
 class Cluster:

@@ -3,7 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.validate import InvalidRequest, users
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.validate import users
 from swarm.model.units import NS_PER_HOUR
 from tests.support.small_cluster import SmallCluster
 

@@ -3,8 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, cluster
+from swarm.manager.core.validate import cluster
 
 HOUR_NS = 3600 * 10**9
 

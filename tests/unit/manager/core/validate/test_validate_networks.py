@@ -7,9 +7,10 @@ import pytest
 from swarm import api
 from swarm.manager.core.allocator.subnets import default_ingress
 from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.network_diagnosis import list_conflicts
 from swarm.manager.core.store import RandomIds
-from swarm.manager.core.validate import InvalidRequest, networks, objects, service
+from swarm.manager.core.validate import networks, objects, service
 from swarm.model.networks import fill_settings
 from swarm.model.stacks import RUN_LABEL
 

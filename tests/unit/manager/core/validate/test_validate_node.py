@@ -3,8 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Draft, Store
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, node
+from swarm.manager.core.validate import node
 
 
 def commit(store: Store, *transactions: api.Transaction) -> list[int]:

@@ -6,16 +6,10 @@ import pytest
 from google.protobuf.text_format import Parse
 
 from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error
 from swarm.manager.core.store import Draft, RandomIds, Store
 from swarm.manager.core.store.retention import KEPT_REVISIONS
-from swarm.manager.core.validate import (
-    ErrorCode,
-    InvalidRequest,
-    objects,
-    secrets_configs,
-    service,
-)
-from swarm.manager.core.validate.errors import rejection_error
+from swarm.manager.core.validate import objects, secrets_configs, service
 
 
 def web(name: str = "web", image: str = "nginx") -> api.ServiceSpec:

@@ -5,9 +5,10 @@ import random
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.store.ids import RandomIds
-from swarm.manager.core.validate import InvalidRequest, volumes
+from swarm.manager.core.validate import volumes
 
 IDS = RandomIds(random.Random(1).getrandbits)
 

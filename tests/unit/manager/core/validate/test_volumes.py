@@ -7,8 +7,9 @@ from unittest.mock import Mock
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
-from swarm.manager.core.validate import InvalidRequest, volumes
+from swarm.manager.core.validate import volumes
 
 
 class Cluster:

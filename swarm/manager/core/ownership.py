@@ -4,9 +4,9 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import StoreObject, View
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, by_granted_stack, by_volume_name
-from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import owns_stack, project_of, stack_of, stack_of_annotations, stack_of_name
 from swarm.model.volumes import VOLUME_NAME, is_anonymous_name
