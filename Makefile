@@ -24,9 +24,9 @@ lint: venv docs  ## check formatting, style, types, import rules and documentati
 	$(BIN)/ruff check .
 	$(BIN)/pyright --pythonpath $(BIN)/python
 	$(BIN)/lint-imports --no-cache
-	@$(BIN)/python deploy/commands_page.py --check
-	@$(BIN)/python deploy/metrics_page.py --check
-	@$(BIN)/python deploy/ui/vendor.py --check
+	@$(BIN)/python tools/commands_page.py --check
+	@$(BIN)/python tools/metrics_page.py --check
+	@$(BIN)/python tools/ui/vendor.py --check
 
 .PHONY: docs
 docs: venv  ## build the documentation site in .state/site, and fail if a link is broken
@@ -34,19 +34,19 @@ docs: venv  ## build the documentation site in .state/site, and fail if a link i
 
 .PHONY: pictures
 pictures: venv  ## record the pictures of the README and the docs from real runs (needs root and Docker, takes ten minutes)
-	$(BIN)/python deploy/pictures
+	$(BIN)/python tools/pictures
 
 .PHONY: commands
 commands: venv  ## write docs/reference/commands from the help texts
-	$(BIN)/python deploy/commands_page.py
+	$(BIN)/python tools/commands_page.py
 
 .PHONY: metrics
 metrics: venv  ## write docs/reference/metrics.md from the definitions in the code
-	$(BIN)/python deploy/metrics_page.py
+	$(BIN)/python tools/metrics_page.py
 
 .PHONY: ui-vendor
 ui-vendor: venv  ## copy the dashboard's libraries from their lock file, and format its JavaScript
-	$(BIN)/python deploy/ui/vendor.py
+	$(BIN)/python tools/ui/vendor.py
 
 .PHONY: test-networks
 test-networks:  ## run the network tests at full size, as root (45 minutes): [ARGS="-k churn"]
@@ -54,14 +54,14 @@ test-networks:  ## run the network tests at full size, as root (45 minutes): [AR
 
 .PHONY: protos-check
 protos-check: venv  ## check that the generated code in swarm/api/v1 matches protos/
-	@$(BIN)/python deploy/check_protos.py
+	@$(BIN)/python tools/check_protos.py
 
 .PHONY: check
 check: lint protos-check test  ## run lint and the quick tests, which need no root
 
 .PHONY: release
 release: protos-check  ## check the tree, and build the wheel, its source and their checksums in dist/
-	@$(BIN)/python deploy/release.py
+	@$(BIN)/python tools/release.py
 
 .PHONY: upgrade-data
 upgrade-data: venv  ## keep a state folder and a backup of this version in tests/upgrades, as root
@@ -72,7 +72,7 @@ lock:  ## regenerate requirements*.txt from pyproject.toml, with hashes for all 
 	uv pip compile $(LOCK_OPTIONS) pyproject.toml -o requirements.txt
 	uv pip compile $(LOCK_OPTIONS) --extra dev -c requirements.txt pyproject.toml -o requirements-dev.txt
 	uv pip compile $(LOCK_OPTIONS) --extra test -c requirements-dev.txt pyproject.toml -o requirements-test.txt
-	uv pip compile $(LOCK_OPTIONS) -c requirements-dev.txt deploy/wheel/requirements.in -o deploy/wheel/requirements.txt
+	uv pip compile $(LOCK_OPTIONS) -c requirements-dev.txt tools/wheel/requirements.in -o tools/wheel/requirements.txt
 	uv pip compile $(LOCK_OPTIONS) -c requirements-dev.txt deploy/certificates/requirements.in -o deploy/certificates/requirements.txt
 
 LOCK_OPTIONS = --quiet --universal --python-version 3.11 --generate-hashes --no-header --no-annotate

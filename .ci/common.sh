@@ -12,7 +12,7 @@ set_up() {
   local debian conda downloads
   "$(deploy/python)" deploy/environment.py --dev
   { read -ra debian && read -ra conda; } < <(.venv/bin/python -m tests.support.needs)
-  { .venv/bin/python deploy/ui/vendor.py --install && install_conda_packages "${conda[@]}"; } &
+  { .venv/bin/python tools/ui/vendor.py --install && install_conda_packages "${conda[@]}"; } &
   downloads=$!
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     install_debian_packages "${debian[@]}"

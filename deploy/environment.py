@@ -11,7 +11,7 @@ Options:
 
 To fill a wheelhouse, run:
 
-    pip download -r requirements.txt -r deploy/wheel/requirements.txt --only-binary=:all: -d DIR
+    pip download -r requirements.txt -r tools/wheel/requirements.txt --only-binary=:all: -d DIR
 
 This script only uses the standard library. Packages are verified by hash. An up-to-date environment
 is left unchanged, and an interrupted installation is repeated.
@@ -33,7 +33,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 # Each file includes all packages of the files before it.
 BASE, TEST, DEV = REQUIREMENTS = [ROOT / f"requirements{end}.txt" for end in ("", "-test", "-dev")]
-BUILD_TOOLS = ROOT / "deploy" / "wheel" / "requirements.txt"
+BUILD_TOOLS = ROOT / "tools" / "wheel" / "requirements.txt"
 LOCKED = ("--require-hashes", "--only-binary=:all:", "-r")
 PIP = ("-m", "pip", "--disable-pip-version-check", "--no-input", "--quiet")
 
@@ -201,7 +201,7 @@ def check_wheel(wheel: Path) -> None:
 
 
 def describe_source() -> str:
-    return runpy.run_path(str(ROOT / "deploy" / "wheel" / "version.py"))["describe_source"]()
+    return runpy.run_path(str(ROOT / "tools" / "wheel" / "version.py"))["describe_source"]()
 
 
 def compute_stamp(requirements: Path, wheel: Path | None = None) -> str:

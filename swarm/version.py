@@ -1,6 +1,6 @@
 """The version of this package, with its commit, such as "0.2.0+g1a2b3c4d".
 
-deploy/wheel/hook.py replaces this file with a constant. An editable installation runs it for each
+tools/wheel/hook.py replaces this file with a constant. An editable installation runs it for each
 command, so it reads Git's files and doesn't start git.
 """
 

@@ -28,7 +28,7 @@ def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> str:
 
 def scripts() -> list[Path]:
     """Return all shell scripts in the repository."""
-    folders = (".ci", "benchmarks", "deploy", "examples", "tests", "vagrant")
+    folders = (".ci", "benchmarks", "deploy", "examples", "tests", "tools", "vagrant")
     files = [path for folder in folders for path in (ROOT / folder).rglob("*") if path.is_file()]
     found = [path for path in files if path.suffix in ("", ".sh") and ".vagrant" not in path.parts]
     heads = (b"#!/bin/sh", b"#!/usr/bin/env bash")

@@ -20,7 +20,7 @@ pytestmark = needs("git")
 RELEASE = VERSION.partition("+")[0]
 FILES = (
     *(".dockerignore", ".gitattributes", "README.md", "pyproject.toml", "requirements.txt"),
-    *("deploy/environment.py", "deploy/wheel/hook.py", "deploy/wheel/version.py"),
+    *("deploy/environment.py", "tools/wheel/hook.py", "tools/wheel/version.py"),
     *("swarm/__init__.py", "swarm/version.py", "swarm/compose/vendor/compose-spec.json"),
 )
 NOBODY = 65534
@@ -44,7 +44,7 @@ def editable_version(folder: Path) -> str:
 
 
 def build_version(folder: Path) -> str:
-    return runpy.run_path(str(folder / "deploy/wheel/version.py"))["describe_source"]()
+    return runpy.run_path(str(folder / "tools/wheel/version.py"))["describe_source"]()
 
 
 def build(folder: Path, target: str) -> Path:
@@ -125,7 +125,7 @@ def test_archive_names_its_commit_but_a_copy_does_not(checkout: Path) -> None:
     archive, copy = checkout / "archive", checkout / "copy"
     git(checkout, "archive", "--output=archive.zip", "HEAD")
     shutil.unpack_archive(checkout / "archive.zip", archive)
-    for name in ("deploy", "swarm"):
+    for name in ("deploy", "swarm", "tools"):
         shutil.copytree(checkout / name, copy / name)
     commit(checkout)
     assert editable_version(archive) == build_version(archive) == version

@@ -18,7 +18,7 @@ from tests.support.waiting import until
 pytestmark = on_oci
 
 
-TOOLS = ROOT / "deploy" / "ui"
+TOOLS = ROOT / "tools" / "ui"
 PHONE = {"width": 360, "height": 740}
 # Returns the elements that reach beyond the window. A terminal scrolls by itself.
 FIND_CUT_OFF = """() => [...document.querySelectorAll("body :not(.xterm *)")]

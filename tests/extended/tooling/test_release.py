@@ -36,7 +36,7 @@ def prepare(checkout: Path, version: str) -> None:
 
 def release(checkout: Path, folder: Path) -> Path:
     """Build a release, unpack it in the folder as a user would, and return its wheel."""
-    run(checkout, f"{sys.executable} deploy/release.py")
+    run(checkout, f"{sys.executable} tools/release.py")
     shutil.move(checkout / "dist", folder)
     run(folder, "sha256sum --check SHA256SUMS && tar -xf *.tar.gz --strip-components=1")
     (wheel,) = folder.glob("*.whl")
@@ -48,7 +48,7 @@ def checkout(tmp_path: Path) -> Path:
     """Return a repository with this checkout's files, which is ready for the release 7.0.0."""
     folder = tmp_path / "checkout"
     folder.mkdir()
-    names = ".gitattributes .gitignore deploy swarm README.md pyproject.toml requirements*.txt"
+    names = ".gitattributes .gitignore deploy swarm tools README.md pyproject.toml *.txt"
     run(ROOT, f"cp -r {names} {folder} && git init -q {folder}")
     prepare(folder, "7.0.0")
     return folder
@@ -65,7 +65,7 @@ def checkout(tmp_path: Path) -> Path:
 )
 def test_unfinished_tree_is_refused(checkout: Path, mistake: str, said: str) -> None:
     run(checkout, mistake)
-    assert said in run(checkout, f"{sys.executable} deploy/release.py", fails=True)
+    assert said in run(checkout, f"{sys.executable} tools/release.py", fails=True)
     assert not (checkout / "dist").exists()
 
 
@@ -74,7 +74,7 @@ def test_another_clone_builds_the_same_files(checkout: Path, tmp_path: Path) -> 
     run(checkout, "git tag v7.0.0 && echo swarm/ignored.py >>.git/info/exclude")
     (checkout / "swarm/ignored.py").touch()
     sums = [
-        run(folder, f"umask {mask} && {sys.executable} deploy/release.py | tail -n +2")
+        run(folder, f"umask {mask} && {sys.executable} tools/release.py | tail -n +2")
         for folder, mask in ((checkout, "022"), (tmp_path / "clone", "077"))
     ]
     assert "swarm_cluster-7.0.0-py3-none-any.whl" in sums[0]

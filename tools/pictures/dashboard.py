@@ -1,7 +1,7 @@
 """Record the dashboard during a failover, and take a picture of the shop's page.
 
 This needs root, Chromium and what the shop's tests need. `make pictures` calls it. To record only
-the dashboard, run `python -m deploy.pictures.dashboard`.
+the dashboard, run `python -m tools.pictures.dashboard`.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, demo_cluster(folder):
         write_stills()
         write_recording()
-    subprocess.run([sys.executable, "-m", "deploy.pictures.dashboard"], cwd=ROOT, check=True)
+    subprocess.run([sys.executable, "-m", "tools.pictures.dashboard"], cwd=ROOT, check=True)
 
 
 def run_benchmark(figures: Path, rounds: int) -> None:
