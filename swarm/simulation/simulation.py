@@ -9,24 +9,24 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from swarm.simulation.canaries import CanaryUser
-from swarm.simulation.cluster import Cluster
-from swarm.simulation.convergence import why_not_converged
-from swarm.simulation.databases import DatabaseUser, follow_advice
-from swarm.simulation.drills import check_drill
+from swarm.simulation.faults.nemesis import Nemesis
 from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.access import check_audit_log
+from swarm.simulation.invariants.convergence import why_not_converged
 from swarm.simulation.invariants.refusals import check_indexes
-from swarm.simulation.loop import spawn
-from swarm.simulation.nemesis import Nemesis
 from swarm.simulation.patching import patched
-from swarm.simulation.releases import ReleaseUser
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
-from swarm.simulation.transfers import TransferUser
-from swarm.simulation.users import Team
 from swarm.simulation.violation import Violation
-from swarm.simulation.workload import Client
+from swarm.simulation.workloads.canaries import CanaryUser
+from swarm.simulation.workloads.client import Client
+from swarm.simulation.workloads.databases import DatabaseUser, follow_advice
+from swarm.simulation.workloads.drills import check_drill
+from swarm.simulation.workloads.releases import ReleaseUser
+from swarm.simulation.workloads.transfers import TransferUser
+from swarm.simulation.workloads.users import Team
+from swarm.simulation.world.cluster import Cluster
+from swarm.simulation.world.loop import spawn
 
 # How long the cluster may take to recover, and how long it must then stay idle (virtual seconds).
 CONVERGE_WITHIN_S = 90.0

@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from swarm import api
-from swarm.simulation.cluster import Cluster
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
+from swarm.simulation.world.cluster import Cluster
 
 LOOK_S = 0.01
 

@@ -11,20 +11,21 @@ import pytest
 from swarm import api
 from swarm.manager.core.validate.transfers import new_move
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
-from swarm.simulation import transfers, volume_steps
-from swarm.simulation.cluster import Cluster
-from swarm.simulation.containers import BROKEN_IMAGE
-from swarm.simulation.control import Steps
-from swarm.simulation.convergence import why_not_converged
-from swarm.simulation.host_access import ADDRESSES
-from swarm.simulation.loop import spawn
+from swarm.simulation.faults.host_access import ADDRESSES
+from swarm.simulation.faults.new_cluster import force_new_cluster
+from swarm.simulation.invariants.convergence import why_not_converged
 from swarm.simulation.mutants import MUTANTS
-from swarm.simulation.new_cluster import force_new_cluster
 from swarm.simulation.patching import patched
 from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
-from swarm.simulation.workload import Client
+from swarm.simulation.workloads import transfers
+from swarm.simulation.workloads.client import Client
+from swarm.simulation.world import volume_steps
+from swarm.simulation.world.cluster import Cluster
+from swarm.simulation.world.containers import BROKEN_IMAGE
+from swarm.simulation.world.control import Steps
+from swarm.simulation.world.loop import spawn
 from tests.support.pins import read_pins
 from tests.support.planted_bugs import BUGS, CONVERGES, LARGE, MOVED, OVERLAP, PAUSED
 

@@ -11,7 +11,6 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
-from swarm.simulation.containers import Containers
 from swarm.simulation.invariants.access import AccessInvariants
 from swarm.simulation.invariants.autoscaling import check_autoscaling
 from swarm.simulation.invariants.canaries import CanaryInvariants
@@ -40,10 +39,11 @@ from swarm.simulation.invariants.tasks import StatusInvariants, TaskInvariants
 from swarm.simulation.invariants.transfers import TransferInvariants
 from swarm.simulation.invariants.updates import UpdateInvariants
 from swarm.simulation.invariants.volumes import VolumeInvariants
+from swarm.simulation.world.containers import Containers
 
 if TYPE_CHECKING:
-    from swarm.simulation.cluster import Cluster
-    from swarm.simulation.manager_host import ManagerHost
+    from swarm.simulation.world.cluster import Cluster
+    from swarm.simulation.world.manager_host import ManagerHost
 
 
 class Invariants:

@@ -9,8 +9,8 @@ from swarm.manager.core.store import StoreChange
 from swarm.model.autoscaling import policy_of
 from swarm.model.modes import replicas_of
 from swarm.simulation.invariants.mirror import Mirror
-from swarm.simulation.load import Loads
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.load import Loads
 
 
 def check_autoscaling(mirror: Mirror, loads: Loads, changes: Sequence[StoreChange]) -> None:

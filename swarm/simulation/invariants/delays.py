@@ -17,9 +17,9 @@ from swarm.model.settings import RESTART_MAX_DELAY
 from swarm.model.tasks import SlotKey, has_failed, is_desired_running, slot_key
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, split_transactions
-from swarm.simulation.loop import Loop
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.loop import Loop
 
 _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _DEFAULT_RESTART_DELAY_NS = 5_000_000_000

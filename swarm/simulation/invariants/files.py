@@ -16,7 +16,7 @@ from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.core.task import Phase
 
 if TYPE_CHECKING:
-    from swarm.simulation.cluster import Cluster
+    from swarm.simulation.world.cluster import Cluster
 
 _POLL_S = 0.5
 _TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)

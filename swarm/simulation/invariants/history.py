@@ -18,13 +18,13 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.invariants.log import TookEffect
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.linearizability import Op, Result, Value, check
 from swarm.simulation.linearizability import Operation as Recorded
-from swarm.simulation.loop import Loop
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.control import Done, Outcome, Refused
+from swarm.simulation.world.loop import Loop
 
 # The label that records which request wrote a service spec.
 WRITER = "writer"

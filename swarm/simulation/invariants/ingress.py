@@ -15,7 +15,7 @@ from swarm.simulation.violation import Violation
 from swarm.worker.core.network.routes import TaskRoute
 
 if TYPE_CHECKING:
-    from swarm.simulation.cluster import Cluster
+    from swarm.simulation.world.cluster import Cluster
 
 _POLL_S = 0.5
 # An agent may briefly keep routing to a stopped task, because the routing update may be delayed.

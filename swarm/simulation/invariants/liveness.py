@@ -13,7 +13,7 @@ from swarm.manager.core.store import is_down
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:
-    from swarm.simulation.manager_host import ManagerHost
+    from swarm.simulation.world.manager_host import ManagerHost
 
 # A heartbeat protects its node for longer than this, whatever the clocks' drift.
 _SAFE_PERIODS = 4

@@ -22,7 +22,7 @@ from swarm.simulation.invariants.conditions import is_clock_report
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:
-    from swarm.simulation.manager_host import ManagerHost
+    from swarm.simulation.world.manager_host import ManagerHost
 
 # A (request ID, resulting store version) pair for each request that took effect.
 TookEffect = list[tuple[str, int]]

@@ -15,7 +15,7 @@ from swarm.simulation.invariants.log import CommittedLog
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:
-    from swarm.simulation.manager_host import ManagerHost
+    from swarm.simulation.world.manager_host import ManagerHost
 
 
 @dataclass(slots=True)

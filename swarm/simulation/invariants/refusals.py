@@ -13,8 +13,8 @@ from swarm import api
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.kinds import TABLES, StoreObject
-from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.control import Done, Outcome, Refused
 
 _NO_TRACES = "a refused transaction leaves no traces"
 # Verifying the store's indexes is slow, so do it at most this many times per simulation.

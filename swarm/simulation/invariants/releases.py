@@ -9,9 +9,9 @@ from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import SlotKey, slot_key
 from swarm.model.updates import is_paused
 from swarm.simulation.invariants.mirror import Mirror
-from swarm.simulation.releases import MIGRATION, release_of
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.simulation.workloads.releases import MIGRATION, release_of
 
 
 class ReleaseInvariants:

@@ -11,11 +11,11 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.roots import is_rotating, trusted_roots
-from swarm.simulation.roots import FIRST_ROOT, KEY_PATTERN, can_verify
+from swarm.simulation.faults.roots import FIRST_ROOT, KEY_PATTERN, can_verify
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:
-    from swarm.simulation.machine import Machine
+    from swarm.simulation.world.machine import Machine
 
 REACHABLE = "every ready node can reach the managers during a rotation"
 KEPT_FROM_THIEF = "no removed manager's disk holds the new key"

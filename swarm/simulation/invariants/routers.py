@@ -10,11 +10,9 @@ from swarm import api
 from swarm.manager.core.store import Store
 from swarm.model.networks import LOCAL_SUBNET, LOCALHOST, SPARE_LOCAL_SUBNET, ip_of
 from swarm.model.tasks import is_terminal
-from swarm.simulation.host_access import ADDRESSES
+from swarm.simulation.faults.host_access import ADDRESSES
 from swarm.simulation.invariants.networks import ONE_OWNER
-from swarm.simulation.trace import short_id
-from swarm.simulation.violation import Violation
-from swarm.simulation.walk import (
+from swarm.simulation.invariants.walk import (
     OUTSIDE_ADDRESS,
     Outcome,
     RouterFacts,
@@ -22,14 +20,16 @@ from swarm.simulation.walk import (
     walk_from_outside,
     walk_from_task,
 )
+from swarm.simulation.trace import short_id
+from swarm.simulation.violation import Violation
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Fact, Route, Step, link_device, strip_prefix
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.port import TaskRun
 
 if TYPE_CHECKING:
-    from swarm.simulation.cluster import Cluster
-    from swarm.simulation.routers import Router
+    from swarm.simulation.world.cluster import Cluster
+    from swarm.simulation.world.routers import Router
 
 
 def check_start(router: Router, run: TaskRun) -> None:

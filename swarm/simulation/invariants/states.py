@@ -12,7 +12,7 @@ from swarm.manager.core.raft import Role
 from swarm.manager.core.state_machine import ManagerCore
 
 if TYPE_CHECKING:
-    from swarm.simulation.manager_host import ManagerHost
+    from swarm.simulation.world.manager_host import ManagerHost
 
 _LAG_MAX = 8
 _ROLES = {role: number for number, role in enumerate(Role)}

@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.transfers import describe_transfer, is_running, used_node_ids
-from swarm.simulation.containers import Containers
 from swarm.simulation.invariants.volumes import VolumeInvariants
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.containers import Containers
 
 
 class TransferInvariants:

@@ -14,10 +14,10 @@ from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.settings import MULTI_WRITER
 from swarm.model.tasks import is_desired_running
-from swarm.simulation.containers import Containers, Volume
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.containers import Containers, Volume
 
 # One database keeps its data in this volume, whatever its service is called.
 ORDERS = "orders"

@@ -14,8 +14,8 @@ from swarm.manager.core.raft.log import RaftLog
 from swarm.manager.core.raft.quorum import MajorityConfig, VoteResult
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.tracker import ProgressTracker
-from swarm.simulation.disk import Disk
 from swarm.simulation.patching import Real, mutant
+from swarm.simulation.world.disk import Disk
 
 
 @mutant(Disk.persist)

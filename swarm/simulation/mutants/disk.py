@@ -11,10 +11,10 @@ from swarm.manager.core import recovery
 from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.storage import wal_records
 from swarm.manager.storage.wal import Wal
-from swarm.simulation import new_cluster
-from swarm.simulation.disk import Disk
-from swarm.simulation.manager_host import ManagerHost
+from swarm.simulation.faults import new_cluster
 from swarm.simulation.patching import Real, mutant, stub
+from swarm.simulation.world.disk import Disk
+from swarm.simulation.world.manager_host import ManagerHost
 
 
 @mutant(ManagerHost.receive_snapshot)

@@ -10,7 +10,7 @@ from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Draft
 from swarm.model import limits
-from swarm.simulation import hostile
+from swarm.simulation.faults import hostile
 from swarm.simulation.patching import Real, mutant, stub
 
 

@@ -21,7 +21,7 @@ from swarm.api.v1 import join_pb2 as join
 from swarm.security.certificates import KeyPair, create_request
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import join_channel, manager_channel
-from swarm.simulation.extremes import distort, fill_plausibly
+from swarm.simulation.faults.extremes import distort, fill_plausibly
 
 _CALL_S = 5.0
 # How long to read from a streaming response that never ends.

@@ -10,7 +10,7 @@ import pytest
 
 from swarm import api
 from swarm.model.scale import Scale
-from swarm.simulation.walk import (
+from swarm.simulation.invariants.walk import (
     OUTSIDE_ADDRESS,
     Outcome,
     RouterFacts,

@@ -1,0 +1,1 @@
+"""Everything that the simulator breaks. `nemesis.py` decides when."""

@@ -1,0 +1,1 @@
+"""The simulated users, and the requests that they send."""

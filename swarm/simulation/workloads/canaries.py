@@ -1,0 +1,100 @@
+"""A simulated user who tries updates on canaries, and scales, promotes and aborts meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.manager.core.store import Ids, View
+from swarm.manager.core.validate import canaries, stack
+from swarm.model.messages import copy_with
+from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
+from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.workloads import specs
+from swarm.simulation.world import control
+from swarm.simulation.world.containers import BROKEN_IMAGE
+
+if TYPE_CHECKING:
+    from swarm.simulation.world.cluster import Cluster
+
+STACK = "canaries"
+SERVICE = f"{STACK}_web"
+_TIMEOUT_S = 5.0
+
+
+class CanaryUser:
+    """Deploys a stack with one service, and ends with a good version that has no canary."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.streams.of(STACK)
+        self._caller = control.Caller(cluster, STACK, self._rng, _TIMEOUT_S)
+        self._requests = 0
+        # An unanswered request may still take effect until this time.
+        self._late_until = 0.0
+
+    def run(self, until: float) -> control.Steps:
+        rng, loop = self._rng, self._cluster.loop
+        spec = self._draw_version(failure_rate=0.0)
+        yield from self._deploy(spec)
+        while loop.now < until:
+            yield rng.expovariate(0.8)
+            action = rng.choice(("update", "update", "scale", "scale", "end"))
+            if action == "end":
+                yield from self._end_canary()
+                continue
+            if action == "update":
+                spec = self._draw_version(failure_rate=0.2)
+            else:
+                spec.replicated.replicas = rng.randint(0, 5)
+            yield from self._deploy(spec)
+        yield max(0.0, self._late_until - loop.now)
+        spec = self._draw_version(failure_rate=0.0)
+        spec.annotations.labels[CANARY.label] = "0"
+        spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
+        while not isinstance((yield from self._deploy(spec)), control.Done):
+            yield 0.5
+
+    def _draw_version(self, failure_rate: float) -> api.ServiceSpec:
+        rng = self._rng
+        spec = api.ServiceSpec(annotations=api.Annotations(name=SERVICE))
+        spec.annotations.labels[CANARY.label] = rng.choice(("1", "1", "2"))
+        spec.annotations.labels[CANARY_PROMOTE_AFTER.label] = rng.choice(("never", "never", "1s"))
+        spec.replicated.replicas = rng.randint(2, 4)
+        container = spec.task.container
+        container.image = BROKEN_IMAGE if rng.random() < failure_rate else "image:0"
+        container.labels[STACK] = str(self._requests)
+        container.stop_grace_period_ns = NS_PER_SECOND
+        specs.draw_restart_delay(rng, spec)
+        specs.draw_updates(rng, spec, rolls_back=True)
+        return spec
+
+    def _deploy(self, spec: api.ServiceSpec) -> control.Steps:
+        request = api.DeployStackRequest(name=STACK, services=[copy_with(spec)])
+
+        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+            return stack.deploy(view, request, ids, STACK)[0]
+
+        return (yield from self._write(build, "deploys"))
+
+    def _end_canary(self) -> control.Steps:
+        requests = (api.EndCanariesRequest(service=SERVICE), api.EndCanariesRequest(stack=STACK))
+        request = self._rng.choice(requests)
+        request.promote = self._rng.random() < 0.5
+
+        def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
+            return canaries.end(view, request, ids, now_ns, STACK)[0]
+
+        return (yield from self._write(build, "promotes" if request.promote else "aborts"))
+
+    def _write(
+        self, build: Callable[[View, Ids, int], api.Transaction], verb: str
+    ) -> control.Steps:
+        self._requests += 1
+        request_id = f"{STACK}.{self._requests}"
+        self._cluster.note(STACK, "client", verb, request_id)
+        outcome = yield from self._caller.write(control.Change(request_id, build))
+        if isinstance(outcome, control.NotKnown):
+            self._late_until = self._cluster.loop.now + control.DEADLINE_S
+        return outcome

@@ -1,0 +1,142 @@
+"""A simulated user who runs a database, and one who does what `explain` advises about volumes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.manager.core.scheduler.nodes import count_nodes, is_available
+from swarm.manager.core.scheduler.volume_affinity import affinity_of
+from swarm.manager.core.store import View
+from swarm.manager.core.volumes.holds import may_return
+from swarm.manager.core.volumes.records import get_record, records_of_task
+from swarm.model.tasks import data_of, is_desired_running
+from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.invariants.volumes import ORDERS
+from swarm.simulation.workloads.client import Client
+from swarm.simulation.world import control
+from swarm.simulation.world.containers import Volume
+from swarm.simulation.world.loop import Signal, Wait
+
+if TYPE_CHECKING:
+    from swarm.simulation.world.cluster import Cluster
+
+# These numbers name the two users' clients. No other client has them.
+_OWNER, _ADVISED = 90, 91
+_BACKUP = "backup"
+
+# A volume's name, a node's id, and what to do with that volume.
+_Advice = tuple[str, str, api.VolumeAction.ValueType]
+
+
+class DatabaseUser:
+    """Stops, removes, renames and abandons one database, next to a global backup service."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.streams.of("databases")
+        self._client = Client(cluster, _OWNER)
+        self._name = "db-0"
+
+    def run(self, until: float) -> control.Steps:
+        rng, client, loop = self._rng, self._client, self._cluster.loop
+        actions = (
+            self._deploy_again,
+            self._deploy_again,
+            self._scale_to_zero,
+            self._start_backups,
+            self._create_stray_volume,
+            client.choose_some_volume,
+        )
+        yield from client.create_service(_new_spec(self._name))
+        while loop.now < until:
+            yield rng.uniform(0.5, 2.0)
+            yield from rng.choice(actions)()
+        while client.busy:
+            yield 0.2
+
+    def _deploy_again(self) -> control.Steps:
+        removed = yield from self._client.remove_named(self._name)
+        if isinstance(removed, control.Done):
+            # A late request could create the old service again, next to one with another name.
+            if self._rng.random() < 0.6 and not self._client.busy:
+                self._name = f"db-{self._cluster.new_number()}"
+            yield from self._client.create_service(_new_spec(self._name))
+
+    def _scale_to_zero(self) -> control.Steps:
+        yield from self._client.scale_named(self._name, 0)
+        yield self._rng.uniform(0.0, 1.0)
+        yield from self._client.scale_named(self._name, 1)
+
+    def _start_backups(self) -> control.Steps:
+        """Mount the database's volume on every node, which creates empty ones."""
+        spec = _new_spec(_BACKUP)
+        spec.global_service.SetInParent()
+        spec.task.container.mounts[0].read_only = self._rng.random() < 0.5
+        yield from self._client.create_service(spec)
+
+    def _create_stray_volume(self) -> control.Steps:
+        """Create a volume with the database's name behind the managers' back."""
+        disk = self._rng.choice(list(self._cluster.machines.values())).containers
+        disk.volumes.setdefault(ORDERS, Volume(api.NodeVolume(name=ORDERS)))
+        yield 0.0
+
+
+def _new_spec(name: str) -> api.ServiceSpec:
+    spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={ORDERS: ""}))
+    spec.replicated.replicas = 1
+    container = spec.task.container
+    container.image = "image:0"
+    container.stop_grace_period_ns = NS_PER_SECOND
+    container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=ORDERS, target="/data")
+    return spec
+
+
+def follow_advice(cluster: Cluster, repaired: Signal) -> control.Steps:
+    """Once the faults are `repaired`, make the decisions about volumes that tasks wait for."""
+    client = Client(cluster, _ADVISED)
+    yield Wait(repaired)
+    while True:
+        yield 1.0
+        leader = cluster.leader()
+        if leader is not None and (advice := _find_advice(cluster, leader.store)):
+            name, node_id, action = advice
+            yield from client.choose_volume(name, [node_id], action)
+
+
+def _find_advice(cluster: Cluster, view: View) -> _Advice | None:
+    nodes = count_nodes(view)
+    if any(node.status.state != api.NODE_STATE_READY for node in view.nodes()):
+        return None
+    for task in view.tasks_unassigned():
+        affinity = affinity_of(view, nodes, task)
+        anywhere = nodes.walk(nodes.demand(view, task.service_id, task.revision))
+        if affinity is None or any(_is_open(view, i) for i in affinity.select_nodes(anywhere)):
+            continue
+        for name, node_ids in affinity.undecided.items():
+            return name, node_ids[0], api.VOLUME_ACTION_CHOOSE
+        for name, node_ids in affinity.node_ids_by_volume.items():
+            record = get_record(view, name, node_ids[0])
+            if record is not None and (record.writers or record.adopted):
+                return name, node_ids[0], api.VOLUME_ACTION_ABANDON
+        for node_id, name in affinity.abandoned_by_node.items():
+            if _is_open(view, node_id):
+                return name, node_id, api.VOLUME_ACTION_CHOOSE
+    for task in filter(is_desired_running, view.tasks()):
+        # After a transfer, a task may stay on a draining node without a replacement that waits.
+        node = view.node(task.node_id)
+        if node is not None and not is_available(node) and may_return(view, data_of(task), node):
+            for record in records_of_task(view, task):
+                return record.name, node.id, api.VOLUME_ACTION_ABANDON
+        for volume in task.volumes:
+            if (
+                volume.must_exist
+                and volume.name not in cluster.machine_of(task.node_id).containers.volumes
+            ):
+                return volume.name, task.node_id, api.VOLUME_ACTION_CHOOSE
+    return None
+
+
+def _is_open(view: View, node_id: str) -> bool:
+    node = view.node(node_id)
+    return node is not None and is_available(node)

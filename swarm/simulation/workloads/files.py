@@ -1,0 +1,98 @@
+"""Secrets and configs for the simulated workload.
+
+Each one contains a marker followed by its own name, which makes leaked or swapped data easy to
+detect.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.validate import objects, resolve, secrets_configs
+from swarm.simulation.violation import Violation
+from swarm.simulation.world import control
+from swarm.worker.runtime.port import TaskFile
+
+SECRET_MARK = b"the secret bytes of "
+CONFIG_MARK = b"the bytes of "
+_NAMES_MAX = 3
+
+
+class ClientFiles:
+    """The secrets and configs that one client believes it has created."""
+
+    def __init__(self, rng: random.Random, who: str) -> None:
+        self._rng = rng
+        self._who = who
+        self._made = 0
+        self._secrets: list[str] = []
+        self._configs: list[str] = []
+
+    def draw_references(self, spec: api.ServiceSpec) -> None:
+        """Attach random secrets and configs to the spec, some of which may not exist."""
+        container, rng = spec.task.container, self._rng
+        del container.secrets[:]
+        del container.configs[:]
+        for name in self._secrets:
+            if rng.random() < 0.5:
+                container.secrets.add(secret_name=name)
+        for name in self._configs:
+            if rng.random() < 0.5:
+                container.configs.add(config_name=name)
+
+    def draw_request(self) -> tuple[str, control.Build, bool]:
+        """Pick a random request that creates or removes a secret or config.
+
+        Return its description, its transaction builder, and whether it is a removal.
+        """
+        rng = self._rng
+        is_secret = rng.random() < 0.7
+        names = self._secrets if is_secret else self._configs
+        noun = "secret" if is_secret else "config"
+        if names and (len(names) >= _NAMES_MAX or rng.random() < 0.4):
+            name = names.pop(rng.randrange(len(names)))
+            return f"removes {noun}", _remove_request(noun, name, self._who), True
+        self._made += 1
+        name = f"{noun}-{self._who}-{self._made}"
+        names.append(name)
+        return f"creates {noun}", _create_request(noun, name, self._who), False
+
+
+def _create_request(noun: str, name: str, who: str) -> control.Build:
+    annotations = api.Annotations(name=name)
+    if noun == "secret":
+        secret = api.SecretSpec(annotations=annotations, data=SECRET_MARK + name.encode())
+        return lambda view, ids, _: secrets_configs.create(view, secret, ids, who)
+    config = api.ConfigSpec(annotations=annotations, data=CONFIG_MARK + name.encode())
+    return lambda view, ids, _: secrets_configs.create(view, config, ids, who)
+
+
+def _remove_request(noun: str, name: str, who: str) -> control.Build:
+    if noun == "secret":
+        return lambda view, _ids, _ns: objects.remove(view, api.Secret, _secret_id(view, name), who)
+    return lambda view, _ids, _ns: objects.remove(view, api.Config, _config_id(view, name), who)
+
+
+def _secret_id(view: View, name: str) -> str:
+    return resolve.find_object(view, api.Secret, name).id
+
+
+def _config_id(view: View, name: str) -> str:
+    return resolve.find_object(view, api.Config, name).id
+
+
+def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:
+    """Check that each secret and config given to a task has the right content."""
+    for file in laid:
+        mark = SECRET_MARK if file.target.startswith("/run/secrets/") else CONFIG_MARK
+        if file.data != mark + file.target.rpartition("/")[2].encode():
+            raise Violation("a task is given its own files", f"{task_id}: {file.target}")
+
+
+def check_row(node: str, kind: str, value: bytes) -> None:
+    """Check that a row written to the agent's database contains no secret data."""
+    if SECRET_MARK in value:
+        raise Violation("no secret on a worker's disk", f"{node}: a row of kind {kind}")

@@ -1,0 +1,107 @@
+"""A simulated user who starts, stops and kills containers, and often dies in the middle of it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.store import Ids, View
+from swarm.manager.core.validate import containers, service
+from swarm.model.containers import is_stopped, new_container_spec
+from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import in_progress
+from swarm.simulation.world import control
+from swarm.simulation.world.containers import BROKEN_IMAGE
+
+if TYPE_CHECKING:
+    from swarm.simulation.world.cluster import Cluster
+
+_NAME = "docker"
+_VERBS = ("start", "start", "restart", "stop", "SIGKILL", "SIGTERM")
+_CONTAINERS = ("app-1", "app-2", "app-3")
+# Containers compete for this port, so that one can start only while the others are stopped.
+_PORT = api.PortConfig(target_port=80, published_port=8000)
+
+
+class ContainerUser:
+    """Sends the requests, and knows from the log which state each container must reach."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.streams.of("containers")
+        # Maps the id of each request to its container's name and its verb.
+        self._asked: dict[str, tuple[str, str]] = {}
+        # An unanswered request may still take effect until this time.
+        self.busy_until = 0.0
+
+    def run(self, until: float) -> control.Steps:
+        rng, loop = self._rng, self._cluster.loop
+        while loop.now < until:
+            name = rng.choice(_CONTAINERS)
+            known = self._cluster.invariants.mirror.services.values()
+            verb = rng.choice(_VERBS) if any(row.name == name for row in known) else "create"
+            request_id = f"{_NAME}.{len(self._asked)}"
+            self._asked[request_id] = (name, verb)
+            # A client that is killed doesn't wait for the answer, and never tries again.
+            timeout_s = rng.choice((0.001, 5.0))
+            self._cluster.note(_NAME, "client", verb, name, request_id)
+            build = self._draw_creation(name) if verb == "create" else self._draw_change(name, verb)
+            caller = control.Caller(self._cluster, _NAME, rng, timeout_s)
+            self.busy_until = loop.now + timeout_s + control.DEADLINE_S
+            yield from caller.write(control.Change(request_id, build))
+            yield rng.expovariate(3.0)
+
+    def _draw_creation(self, name: str) -> control.Build:
+        rng, spec = self._rng, new_container_spec()
+        spec.annotations.name, spec.unstarted = name, True
+        spec.task.container.image = BROKEN_IMAGE if rng.random() < 0.2 else "image:0"
+        spec.task.container.stop_grace_period_ns = NS_PER_SECOND
+        spec.task.restart.delay_ns = rng.choice((0, NS_PER_SECOND))
+        spec.task.placement.constraints.extend(["node.id==none"] * (rng.random() < 0.15))
+        spec.endpoint.ports.extend([_PORT] * (rng.random() < 0.8))
+        if rng.random() < 0.7:
+            spec.task.restart.condition = api.RESTART_CONDITION_ANY
+        return lambda view, ids, _: service.create(view, spec, ids, _NAME)
+
+    def _draw_change(self, name: str, verb: str) -> control.Build:
+        options = api.StopOptions(grace_ns=self._rng.choice((None, 0, 3 * NS_PER_SECOND)))
+
+        def build(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
+            key = (view.service_by_name(name) or api.Service()).id
+            if verb == "stop":
+                request = api.StopContainerRequest(id=key, options=options)
+                return containers.stop(view, request, _NAME)
+            if verb in ("start", "restart"):
+                restart = options if verb == "restart" else None
+                request = api.StartContainerRequest(service_id=key, restart=restart)
+                return containers.start(view, request, _NAME)
+            running = [task.id for task in view.tasks_of_service(key) if is_desired_running(task)]
+            request = api.KillContainerRequest(task_id="".join(running[-1:]), signal=verb)
+            if not containers.ends_run(view, request):
+                raise InvalidRequest("only its agent gets the signal", ErrorCode.INVALID)
+            return containers.kill(view, request, _NAME)
+
+        return build
+
+    def find_problem(self, view: View, row: api.Service, spec: api.ServiceSpec) -> str | None:
+        """Say what is half done about a container in a cluster at rest, or return None."""
+        accepted = (self._asked.get(key) for key in self._cluster.invariants.log.accepted_requests)
+        verbs = [asked[1] for asked in accepted if asked and asked[0] == row.name]
+        alive = [task for task in view.tasks_of_service(row.id) if not is_terminal(task)]
+        runs = [task.status.state for task in alive] == [api.TASK_STATE_RUNNING]
+        if row.transition:
+            return f"is still in {api.Transition.Name(row.transition)}"
+        if in_progress(row):
+            return "is still being updated"
+        if spec.unstarted:
+            return "has started by itself" if runs else None
+        if is_stopped(spec) and (alive or row.ports):
+            return "is stopped, but has a task or a port"
+        if verbs[-1] not in ("start", "restart") or row.start_error:
+            return None if is_stopped(spec) else f"isn't stopped after {verbs[-1]}"
+        # A start changes nothing while a container that got SIGTERM is still running.
+        may_have_ended = verbs[-1] == "start" and "SIGTERM" in verbs
+        may_have_ended |= spec.task.restart.condition == api.RESTART_CONDITION_NONE and not alive
+        return None if runs or may_have_ended else f"doesn't run after {verbs[-1]}"

@@ -1,0 +1,153 @@
+"""A simulated user who backs up, restores and moves volumes, and who drains their nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.manager.core.store import Ids, View
+from swarm.manager.core.validate import backup_targets, objects, service, transfers
+from swarm.manager.core.volumes.records import records_named
+from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
+from swarm.model.transfers import describe_transfer, has_ended
+from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.invariants.volumes import ORDERS
+from swarm.simulation.workloads.client import Client
+from swarm.simulation.world import control
+
+if TYPE_CHECKING:
+    from swarm.simulation.world.cluster import Cluster
+
+# This number names the user's client. No other client has it.
+_CLIENT = 92
+_TARGET, _LEDGER, _READER = "offsite", "ledger", "ledger-reader"
+
+
+class TransferUser:
+    """Runs a database with three volumes and a reader, but transfers other volumes too."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.streams.of("transfers")
+        self._client = Client(cluster, _CLIENT)
+
+    def run(self, until: float) -> control.Steps:
+        rng, client = self._rng, self._client
+        actions = (*[self._move, self._restore] * 2, self._back_up, self._cancel, self._drain)
+        yield from client.write("adds a target", _add_target)
+        yield from client.create_service(_new_ledger(schedule="*/4 * * * * *"))
+        yield from client.create_service(_new_spec(_READER, "ledger-log", read_only=True))
+        while self._cluster.loop.now < until:
+            yield rng.uniform(0.2, 1.5)
+            leader = self._cluster.leader()
+            rows = list(leader.store.rows(api.VolumeRecord)) if leader is not None else []
+            if rows:
+                yield from rng.choice(actions)(rng.choice(rows))
+        while client.busy:
+            yield 0.2
+        # Scheduled backups must end, or the cluster would never come to rest.
+        while isinstance((yield from client.write("ends backups", _end_backups)), control.NotKnown):
+            yield 0.2
+
+    def _move(self, record: api.VolumeRecord) -> control.Steps:
+        to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
+        yield from self._start(transfers.new_move, api.TRANSFER_KIND_MOVE, record, to_node)
+
+    def _back_up(self, record: api.VolumeRecord) -> control.Steps:
+        yield from self._start(transfers.new_backup, api.TRANSFER_KIND_BACKUP, record, "")
+
+    def _restore(self, record: api.VolumeRecord) -> control.Steps:
+        def build(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
+            found = [row.backup.last for row in records_named(view, record.name)]
+            return transfers.new_restore(view, request, key, found)
+
+        if not record.backup.HasField("last"):
+            yield from self._back_up(record)
+            yield 2.0
+        to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
+        yield from self._start(build, api.TRANSFER_KIND_RESTORE, record, to_node)
+
+    def _start(
+        self,
+        new_row: Callable[[View, api.CreateTransferRequest, str], api.Transfer],
+        kind: api.TransferKind.ValueType,
+        record: api.VolumeRecord,
+        to_node: str,
+    ) -> control.Steps:
+        request = api.CreateTransferRequest(
+            kind=kind, volume=record.name, node=record.node_id, to_node=to_node
+        )
+        yield from self._client.write(
+            f"{api.TransferKind.Name(kind).rpartition('_')[2].lower()}s {record.name}",
+            lambda view, ids, _: objects.create(new_row(view, request, ids.new()), _LEDGER),
+        )
+
+    def _cancel(self, record: api.VolumeRecord) -> control.Steps:
+        yield from self._move(record)
+        yield self._rng.uniform(0.0, 2.0)
+        leader = self._cluster.leader()
+        for row in list(leader.store.rows(api.Transfer)) if leader is not None else ():
+            if not has_ended(row):
+                yield from self._client.write(
+                    "cancels",
+                    lambda view, _i, _ns, key=row.id: transfers.cancel(view, key, _LEDGER),
+                )
+
+    def _drain(self, record: api.VolumeRecord) -> control.Steps:
+        """Drain the volume's node for a while. Its moves may not have ended by then."""
+
+        def drain(spec: api.NodeSpec) -> None:
+            spec.availability = api.NODE_AVAILABILITY_DRAIN
+            spec.drain.CopyFrom(api.DrainInTurn(max_unavailable=1, move_volumes=True))
+
+        def activate(spec: api.NodeSpec) -> None:
+            spec.availability = api.NODE_AVAILABILITY_ACTIVE
+
+        yield from self._client.change_node(record.node_id, drain)
+        yield self._rng.uniform(1.0, 4.0)
+        yield from self._client.change_node(record.node_id, activate)
+
+
+def find_unfinished(cluster: Cluster, view: View) -> str | None:
+    """Describe a transfer that hasn't ended, or files that one has left. Otherwise return None."""
+    for row in view.rows(api.Transfer):
+        if row.phase < api.TRANSFER_PHASE_KEEPING:
+            return f"the {describe_transfer(row)} is in {api.TransferPhase.Name(row.phase)}"
+    for name, machine in cluster.machines.items():
+        if machine.agent.steps.running or machine.agent.steps.staged:
+            return f"{name} still has steps or staging folders"
+    return None
+
+
+def _add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+    request = api.CreateBackupTargetRequest(name=_TARGET, location="s3:host/b", password="p" * 20)
+    return objects.create(backup_targets.new_target(view, request, ids.new()), _LEDGER)
+
+
+def _end_backups(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
+    row = objects.require(view, api.Service, (view.service_by_name(_LEDGER) or api.Service()).id)
+    spec = api.ServiceSpec()
+    spec.CopyFrom(view.spec(row.id, row.revision) or spec)
+    spec.annotations.labels[BACKUP_SCHEDULE.label] = "manual"
+    return service.update(view, row.id, 0, spec, _LEDGER)
+
+
+def _new_ledger(schedule: str) -> api.ServiceSpec:
+    spec = _new_spec(_LEDGER, "ledger-data", "ledger-log", "", read_only=False)
+    spec.annotations.labels.update({BACKUP.label: _TARGET, BACKUP_SCHEDULE.label: schedule})
+    return spec
+
+
+def _new_spec(name: str, *volumes: str, read_only: bool) -> api.ServiceSpec:
+    # The label keeps the other clients from changing the service.
+    spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={ORDERS: ""}))
+    spec.replicated.replicas = 1
+    container = spec.task.container
+    container.image = "image:0"
+    container.stop_grace_period_ns = NS_PER_SECOND
+    for source in volumes:
+        container.mounts.add(
+            type=api.MOUNT_TYPE_VOLUME, source=source, target=f"/v/{source}x", read_only=read_only
+        )
+    return spec

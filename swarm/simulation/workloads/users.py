@@ -1,0 +1,144 @@
+"""Simulated users with random rights, who try to leave their stacks while an admin revokes them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.manager.core.store import Ids, View
+from swarm.manager.core.validate import objects, resolve, service, stack, users
+from swarm.model.networks import NONE
+from swarm.model.stacks import STACK_LABEL
+from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.invariants.access import STACKS, TEAM
+from swarm.simulation.world import control
+from swarm.simulation.world.loop import Wait, spawn
+
+if TYPE_CHECKING:
+    from swarm.simulation.world.cluster import Cluster
+
+_TIMEOUT_S = 5.0
+_ADMIN = api.Caller(kind=api.CALLER_KIND_SOCKET, who="root")
+_GRANTS = (["shop"], ["shop"], ["pr-*"], ["shop", "pr-1"])
+# Each of these puts one row of the table of ways out into a spec.
+_WAYS_OUT: tuple[Callable[[api.ServiceSpec], object], ...] = (
+    lambda spec: spec.task.container.capability_add.append("SYS_ADMIN"),
+    lambda spec: spec.task.container.sysctls.update({"kernel.shmmax": "1"}),
+    lambda spec: setattr(spec.task.log_driver, "name", "syslog"),
+    lambda spec: spec.task.ClearField("networks"),
+)
+
+
+class Team:
+    """Replaces its user again and again. The user and the admin work on the same few services."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.streams.of("users")
+        self._caller = control.Caller(cluster, TEAM, self._rng, _TIMEOUT_S)
+        self._requests = 0
+        # An unanswered request may still take effect until this time.
+        self._late_until = 0.0
+
+    def run(self, until: float) -> control.Steps:
+        rng, loop = self._rng, self._cluster.loop
+        for stack_name in STACKS:
+            yield from self._write(_ADMIN, *self._draw_request(stack_name, "deploys"))
+        while loop.now < until:
+            user = yield from self._create_user()
+            while user is not None and loop.now < until and rng.random() < 0.9:
+                yield from self._write(rng.choice((user, user, _ADMIN)), *self._draw_request())
+                yield rng.expovariate(2.5)
+            if user is not None:
+                yield from self._revoke(user)
+        yield _TIMEOUT_S  # The requests that were sent in parallel have ended by then.
+        yield max(0.0, self._late_until - loop.now)
+        while not isinstance((yield from self._write(_ADMIN, "ends", _remove_all)), control.Done):
+            yield 0.5
+
+    def _create_user(self) -> control.Steps:
+        """Return the caller of a new user, or None if the cluster doesn't answer."""
+        rng, name = self._rng, f"u{self._requests}"
+        role = api.USER_ROLE_DEPLOYER if rng.random() < 0.9 else api.USER_ROLE_VIEWER
+        spec = api.UserSpec(
+            annotations=api.Annotations(name=name),
+            role=role,
+            stacks=rng.choice(_GRANTS),
+            host_access=role == api.USER_ROLE_DEPLOYER and rng.random() < 0.2,
+        )
+
+        def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
+            token = users.new_token(name, api.TokenRequest(), now_ns, _ADMIN.who)
+            return users.create(view, spec, token, ids)
+
+        yield from self._write(_ADMIN, f"creates {name}", build)
+        found = yield from self._caller.read(lambda view: view.get_by_name(api.User, name))
+        if not isinstance(found, control.Done) or found.answer is None:
+            return None
+        key = found.answer.id
+        return api.Caller(kind=api.CALLER_KIND_USER, who=name, user_id=key, token_id=name)
+
+    def _revoke(self, user: api.Caller) -> control.Steps:
+        """Remove the user or the token, while some of the user's requests are under way."""
+
+        def build(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
+            if removes_token:
+                return users.remove_token(view, user.token_id, _ADMIN.who)
+            return objects.remove(view, api.User, user.user_id, _ADMIN.who)
+
+        removes_token, loop = self._rng.random() < 0.5, self._cluster.loop
+        revocation = spawn(loop, self._write(_ADMIN, f"revokes {user.who}", build))
+        for _ in range(3):
+            spawn(loop, self._write(user, *self._draw_request()))
+            yield self._rng.uniform(0.0, 0.002)
+        yield Wait(revocation.done)
+
+    def _draw_request(self, stack_name: str = "", verb: str = "") -> tuple[str, control.Build]:
+        rng = self._rng
+        stack_name = stack_name or rng.choice(STACKS)
+        name = f"{stack_name}_web"
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={TEAM: ""}))
+        spec.annotations.labels[STACK_LABEL] = stack_name if rng.random() < 0.9 else STACKS[0]
+        spec.replicated.replicas = rng.randint(1, 2)
+        spec.task.container.image = f"image:{rng.randrange(3)}"
+        spec.task.container.stop_grace_period_ns = NS_PER_SECOND
+        spec.task.networks.add(network_id=NONE)
+        if rng.random() < 0.4:
+            rng.choice(_WAYS_OUT)(spec)
+        request = api.DeployStackRequest(name=stack_name, services=[spec])
+
+        def key(view: View) -> str:
+            return resolve.service(view, name).id
+
+        build_by_verb: dict[str, control.Build] = {
+            "deploys": lambda view, ids, _: stack.deploy(view, request, ids, TEAM)[0],
+            "updates": lambda view, _ids, _: service.update(view, key(view), 0, spec, TEAM),
+            "rolls back": lambda view, _, now_ns: service.rollback(
+                view, key(view), 0, now_ns, TEAM
+            ),
+            "removes": lambda view, _ids, _: objects.remove(view, api.Service, key(view), TEAM),
+        }
+        verb = verb or rng.choices(list(build_by_verb), (4, 2, 3, 2))[0]
+        return f"{verb} {name}", build_by_verb[verb]
+
+    def _write(self, caller: api.Caller, what: str, build: control.Build) -> control.Steps:
+        self._requests += 1
+        change = control.Change(f"{TEAM}.{caller.who}.{self._requests}", build, caller=caller)
+        self._cluster.note(TEAM, "client", caller.who, what, change.request_id)
+        # A client's retry can overtake its first attempt.
+        copies = 2 if self._rng.random() < 0.2 else 1
+        sent = [spawn(self._cluster.loop, self._caller.write(change)) for _ in range(copies)]
+        for one in sent:
+            outcome = yield Wait(one.done)
+            if isinstance(outcome, control.NotKnown):
+                self._late_until = self._cluster.loop.now + control.DEADLINE_S
+        return sent[0].done.value
+
+
+def _remove_all(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
+    """Remove the team's services, because a cluster may have no node that can run them."""
+    transaction = api.Transaction()
+    for row in filter(None, (view.service_by_name(f"{name}_web") for name in STACKS)):
+        transaction.MergeFrom(objects.remove(view, api.Service, row.id, TEAM))
+    return transaction

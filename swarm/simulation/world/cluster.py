@@ -1,0 +1,181 @@
+"""A simulated cluster with its machines, network, event loop and invariant checks."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+
+from swarm import api
+from swarm.manager.core.consensus import Timing
+from swarm.manager.core.recovery import NewCluster
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate import cluster as bootstrap
+from swarm.simulation.faults.poison import Poison
+from swarm.simulation.faults.roots import FIRST_ROOT
+from swarm.simulation.invariants import Invariants
+from swarm.simulation.scenario import POISON, Scenario, Streams
+from swarm.simulation.trace import Trace
+from swarm.simulation.workloads.notices import Receiver
+from swarm.simulation.workloads.specs import first_zone
+from swarm.simulation.workloads.standalone import ContainerUser
+from swarm.simulation.world.containers import Behaviour, Volume
+from swarm.simulation.world.disk import Disk
+from swarm.simulation.world.load import Loads
+from swarm.simulation.world.loop import EPOCH_NS, Clock, Loop
+from swarm.simulation.world.machine import Machine
+from swarm.simulation.world.manager_host import ManagerHost
+from swarm.simulation.world.network import Network
+
+# The fraction of service revisions for which the reconciler hits an injected exception.
+_POISONED_SHARE = 0.1
+
+
+class Cluster:
+    """A cluster that starts with all of the scenario's managers and workers already joined."""
+
+    def __init__(self, scenario: Scenario, trace: Trace) -> None:
+        self.scenario = scenario
+        self.streams = Streams(scenario.seed)
+        self.loop = Loop()
+        self.trace = trace
+        self.network = Network(self.loop, self.streams.of("network"))
+        self.network_rng = self.streams.of("streams")
+        share = _POISONED_SHARE if POISON in scenario.faults else 0.0
+        self.poison = Poison(scenario.seed, share)
+        self.loads = Loads(self)
+        self.invariants = Invariants(self)
+        self.container_user = ContainerUser(self)
+        self.receiver = Receiver(self)
+        self.behaviour = Behaviour()
+        self.starts: dict[str, str] = {}
+        # Maps the id of each backup in the target to its volumes.
+        self.backups: dict[str, dict[str, Volume]] = {}
+        self.check_mutation = scenario.check_mutation
+        self.timing = Timing(
+            election_ticks=scenario.election_ticks,
+            kept_entries=scenario.kept_entries,
+            kept_bytes=scenario.snapshot_bytes // 4,
+            snapshot_bytes=scenario.snapshot_bytes,
+            message_bytes=scenario.message_bytes,
+        )
+        self.machines: dict[str, Machine] = {}
+        # The machines that have left the cluster. They stay switched off.
+        self.former_machines: dict[str, Machine] = {}
+        self._clock_rng = self.streams.of("clocks")
+        self._number = 0
+        self._raft_id = 0
+
+    def note(self, who: str, what: str, *details: object) -> None:
+        self.trace.note(self.loop.now, who, what, *details)
+
+    def new_number(self) -> int:
+        self._number += 1
+        return self._number
+
+    def new_raft_id(self) -> int:
+        """Return an unused Raft ID.
+
+        Real IDs are random, but a counter is easier to read in a trace.
+        """
+        self._raft_id += 1
+        return self._raft_id
+
+    def new_disk(self, name: str) -> Disk:
+        return Disk(self.loop, self.streams.of(f"disk/{name}/{self.new_number()}"))
+
+    def new_machine(self, role: api.NodeRole.ValueType) -> Machine:
+        name = f"n{len(self.machines) + len(self.former_machines) + 1}"
+        rng = self._clock_rng
+        clock = Clock(
+            rate=1.0 + self.scenario.clock_drift * rng.uniform(-1, 1),
+            offset_s=rng.uniform(0, 1000),
+            skew_s=self.scenario.clock_skew_s * rng.uniform(-1, 1),
+        )
+        machine = Machine(self, name, role, clock)
+        self.machines[name] = machine
+        return machine
+
+    def start_machines(self) -> None:
+        managers = [self.new_machine(api.NODE_ROLE_MANAGER) for _ in range(self.scenario.managers)]
+        workers = [self.new_machine(api.NODE_ROLE_WORKER) for _ in range(self.scenario.workers)]
+        raft_ids = [self.new_raft_id() for _ in managers]
+        members = [
+            machine.as_member(raft_id) for raft_id, machine in zip(raft_ids, managers, strict=True)
+        ]
+        beginning = self._initial_state(managers, workers, members, api.ConfState(voters=raft_ids))
+        addresses = [machine.address for machine in managers]
+        for machine in (*managers, *workers):
+            machine.known_managers = addresses
+        self.invariants.begin(Store.restore(beginning.image.pieces()))
+        for raft_id, machine in zip(raft_ids, managers, strict=True):
+            disk = self.new_disk(machine.name)
+            disk.format(beginning)
+            machine.begin_manager(raft_id, disk)
+        for machine in self.machines.values():
+            machine.start_agent()
+
+    def _initial_state(
+        self,
+        managers: Sequence[Machine],
+        workers: Sequence[Machine],
+        members: Sequence[api.Member],
+        conf_state: api.ConfState,
+    ) -> NewCluster:
+        transaction = bootstrap.bootstrap(
+            cluster_id="cluster",
+            spec=bootstrap.spec_with_defaults(
+                api.ClusterSpec(
+                    heartbeat_period_ns=self.scenario.heartbeat_period_ns,
+                    task_history_limit=self.scenario.task_history_limit,
+                    snapshot_interval=self.scenario.snapshot_interval,
+                    rebalance_after_ns=self.scenario.rebalance_after_ns,
+                )
+            ),
+            root_certificate_pem=FIRST_ROOT,
+            secrets=api.ClusterSecrets(),
+            node_id=managers[0].name,
+            description=managers[0].description,
+            availability=api.NODE_AVAILABILITY_ACTIVE,
+            address=managers[0].name,
+            member=members[0],
+            now_ns=EPOCH_NS,
+        )
+        for number, machine in enumerate((*managers[1:], *workers)):
+            node = machine.as_node(machine.role, EPOCH_NS)
+            node.number = number + 2  # The first manager has number 1.
+            first_zone(number, node.spec)
+            transaction.changes.append(api.Change(create=api.Object(node=node)))
+        for member in members[1:]:
+            transaction.changes.append(api.Change(create=api.Object(member=member)))
+        store = Store()
+        payload = api.LogPayload(proposed_at_ns=EPOCH_NS, transactions=[transaction])
+        (result,) = store.apply(1, 1, payload).results
+        assert result.code == api.RESULT_OK, result.message
+        return NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state))
+
+    def machine_of(self, node_id: str) -> Machine:
+        """Return the machine that is or was this node."""
+        return self.machines.get(node_id) or self.former_machines[node_id]
+
+    def managers(self) -> list[ManagerHost]:
+        """Return the managers whose process is running."""
+        return [
+            machine.manager
+            for machine in self.machines.values()
+            if machine.manager is not None and machine.manager.running
+        ]
+
+    def pick_manager(self, rng: random.Random) -> ManagerHost | None:
+        """Return a random manager that is running and not paused, if there is one."""
+        running = [host for host in self.managers() if host.responsive]
+        return rng.choice(running) if running else None
+
+    def manager_names(self) -> list[str]:
+        """Return the names of all manager machines, including those that are down."""
+        names = [name for name, m in self.machines.items() if m.manager is not None]
+        return names or list(self.machines)
+
+    def leader(self) -> ManagerHost | None:
+        """Return the leader with the highest term, or None if there is no leader."""
+        leaders = [host for host in self.managers() if host.leads]
+        return max(leaders, key=lambda host: host.live_core.consensus.term, default=None)

@@ -1,0 +1,153 @@
+"""Carries out the steps of transfers on a simulated disk. Copies take time, and can be torn."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.simulation.violation import Violation
+from swarm.simulation.world.containers import Volume
+from swarm.worker.core import effects, events
+from swarm.worker.runtime.volumes import node_volume
+
+if TYPE_CHECKING:
+    from swarm.simulation.world.agent_host import AgentHost
+
+# A step yields the seconds that its next part takes.
+_Work = Generator[float, None, None]
+# While faults are injected, this share of a step's parts meets a full disk or a failing target.
+_FAILURE_RATE = 0.03
+_CONNECT_ATTEMPTS = 10
+
+
+class _StepFailed(Exception):  # noqa: N818
+    pass
+
+
+class StepRunner:
+    """One machine's steps. They end with its agent, but their files stay."""
+
+    def __init__(self, agent: AgentHost) -> None:
+        self._agent = agent
+        self._cluster = agent.cluster
+        self._disk = agent.containers
+        self._rng = agent.cluster.streams.of(f"steps/{agent.name}")
+        self.running: dict[str, api.VolumeStep] = {}
+        # Maps a transfer's id to its staging folders. They are None once they are installed.
+        self.staged: dict[str, dict[str, Volume] | None] = {}
+
+    def perform_effect(self, effect: effects.StepEffect) -> None:
+        match effect:
+            case effects.RunStep(step):
+                self.running[step.id] = step
+                result = api.StepResult(step_id=step.id)
+                self._continue(step, self._carry_out(step, result), result)
+            case effects.CancelStep(step_id):
+                # The step goes on for a moment, and may even reach its end.
+                cancelled = api.StepResult(step_id=step_id, error="cancelled")
+                self._agent.call_later(self._rng.uniform(0.0, 0.3), self._end, cancelled)
+            case effects.KeepTransferFiles(transfer_ids):
+                self.staged = {key: self.staged[key] for key in transfer_ids if key in self.staged}
+
+    def _continue(self, step: api.VolumeStep, work: _Work, result: api.StepResult) -> None:
+        if self.running.get(step.id) is not step:
+            return
+        has_faults = self._cluster.loop.now < self._cluster.scenario.fault_period_s
+        try:
+            if has_faults and self._rng.random() < _FAILURE_RATE:
+                raise _StepFailed("no space left on device")
+            self._agent.call_later(next(work), self._continue, step, work, result)
+        except StopIteration:
+            if step.WhichOneof("action") not in ("receive", "serve_repository"):
+                self._end(result)
+        except _StepFailed as error:
+            self._end(api.StepResult(step_id=step.id, error=str(error)))
+
+    def _end(self, result: api.StepResult) -> None:
+        if self.running.pop(result.step_id, None) is not None:
+            self._agent.submit(events.StepEnded(result))
+
+    def _carry_out(self, step: api.VolumeStep, result: api.StepResult) -> _Work:
+        yield self._rng.uniform(0.01, 0.2)
+        match step.WhichOneof("action"):
+            case "back_up":
+                yield from self._back_up(step, result.backup)
+            case "download":
+                if (backup := self._cluster.backups.get(step.download.backup.id)) is None:
+                    raise _StepFailed("the repository has no such backup")
+                pairs = zip(step.volumes, step.download.sources, strict=True)
+                yield from self._stage(self, step, {name: backup[old] for name, old in pairs})
+            case "send":
+                yield from self._send(step)
+            case "install":
+                self._install(step)
+            case "retire":
+                for name in self._check_unused(step):
+                    self._disk.volumes.pop(name, None)
+                self._agent.submit(events.VolumesRemoved())
+            case _:
+                pass
+        yield self._rng.uniform(0.01, 0.1)
+
+    def _copy_volumes(self, step: api.VolumeStep) -> dict[str, Volume]:
+        if missing := [name for name in step.volumes if name not in self._disk.volumes]:
+            raise _StepFailed(f"volume {missing[0]} is missing")
+        found = {name: self._disk.volumes[name] for name in step.volumes}
+        return {name: replace(volume, rows={*volume.rows}) for name, volume in found.items()}
+
+    def _back_up(self, step: api.VolumeStep, backup: api.VolumeBackup) -> _Work:
+        snapshot = self._copy_volumes(step)
+        yield self._rng.uniform(0.05, 1.0)
+        backup.id = f"b{self._cluster.new_number()}."
+        self._cluster.backups[backup.id] = snapshot
+
+    def _send(self, step: api.VolumeStep) -> _Work:
+        for _ in range(_CONNECT_ATTEMPTS):
+            if self._is_received(step):
+                break
+            yield 0.3
+        copies = self._copy_volumes(step)
+        written = self._disk.written_now()
+        for name, copy in copies.items():
+            copy.is_torn = self._disk.volumes[name] in written
+        receiver = self._cluster.machine_of(step.send.to.node_id).agent.steps
+        for seconds in self._stage(receiver, step, copies):
+            yield seconds
+            if not self._is_received(step):
+                raise _StepFailed("the receiver doesn't answer")
+
+    def _is_received(self, step: api.VolumeStep) -> bool:
+        name, peer = self._agent.name, self._cluster.machine_of(step.send.to.node_id)
+        return not self._cluster.network.is_cut(name, peer.name) and any(
+            other.transfer_id == step.transfer_id and other.receive.peer_node_id == name
+            for other in peer.agent.steps.running.values()
+        )
+
+    def _stage(self, to: StepRunner, step: api.VolumeStep, copies: dict[str, Volume]) -> _Work:
+        """Write the copies to the staging folders. They are torn until the last byte is there."""
+        yield 0.001
+        to.staged[step.transfer_id] = {n: replace(v, is_torn=True) for n, v in copies.items()}
+        yield self._rng.uniform(0.05, 0.6)
+        to.staged[step.transfer_id] = {n: replace(v, rows={*v.rows}) for n, v in copies.items()}
+
+    def _install(self, step: api.VolumeStep) -> None:
+        if step.transfer_id not in self.staged:
+            raise _StepFailed("the staging folders are missing")
+        if (staged := self.staged[step.transfer_id]) is None:
+            return
+        for name, labels in zip(self._check_unused(step), step.install.labels, strict=True):
+            description = node_volume(name, labels.labels)
+            self._disk.volumes[name] = replace(staged[name], description=description)
+        self.staged[step.transfer_id] = None
+        self._agent.submit(events.VolumesRemoved())
+
+    def _check_unused(self, step: api.VolumeStep) -> list[str]:
+        for volume in self._disk.written_now():
+            if volume.description.name in step.volumes:
+                raise Violation(
+                    "no volume is replaced under a running task",
+                    f"step {step.id} replaces {volume.description.name} on {self._agent.name}",
+                )
+        return list(step.volumes)
