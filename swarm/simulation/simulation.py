@@ -10,7 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from swarm.simulation.faults.nemesis import Nemesis
-from swarm.simulation.invariants import files, ingress
+from swarm.simulation.faults.poison import Poison
+from swarm.simulation.invariants import CheckedCluster, files, ingress
 from swarm.simulation.invariants.access import check_audit_log
 from swarm.simulation.invariants.convergence import why_not_converged
 from swarm.simulation.invariants.refusals import check_indexes
@@ -22,10 +23,11 @@ from swarm.simulation.workloads.canaries import CanaryUser
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.workloads.databases import DatabaseUser, follow_advice
 from swarm.simulation.workloads.drills import check_drill
+from swarm.simulation.workloads.notices import Receiver
 from swarm.simulation.workloads.releases import ReleaseUser
+from swarm.simulation.workloads.standalone import ContainerUser
 from swarm.simulation.workloads.transfers import TransferUser
 from swarm.simulation.workloads.users import Team
-from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.loop import spawn
 
 # How long the cluster may take to recover, and how long it must then stay idle (virtual seconds).
@@ -73,10 +75,10 @@ def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> R
     trace = Trace(sink)
     result = Result(scenario.seed)
     began = time.process_time()
-    cluster = Cluster(scenario, trace)
+    cluster = CheckedCluster(scenario, trace)
     nemesis = Nemesis(cluster)
     try:
-        with patched(cluster.poison.patches()):
+        with patched(Poison(scenario).patches()):
             _run_scenario(cluster, nemesis)
     except Violation as violation:
         result.invariant, result.detail = violation.invariant, violation.detail
@@ -93,17 +95,21 @@ def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> R
     return result
 
 
-def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
+def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     scenario: Scenario = cluster.scenario
     loop = cluster.loop
     cluster.start_machines()
     clients = [Client(cluster, number + 1) for number in range(scenario.clients)]
     for client in clients:
         spawn(loop, client.run(scenario.fault_period_s))
+    container_user = ContainerUser(cluster)
+    cluster.checks_at_rest.append(container_user.find_problem)
     if "containers" in scenario.workloads:
-        spawn(loop, cluster.container_user.run(scenario.fault_period_s))
+        spawn(loop, container_user.run(scenario.fault_period_s))
     if "notices" in scenario.workloads:
-        spawn(loop, cluster.receiver.run())
+        receiver = Receiver(cluster)
+        cluster.checks_at_rest.append(receiver.find_fault)
+        spawn(loop, receiver.run())
     users: list[ReleaseUser | CanaryUser | DatabaseUser | Team | TransferUser] = []
     if "users" in scenario.workloads:
         users.append(Team(cluster))
@@ -125,9 +131,7 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     def is_busy() -> bool:
         # The last user may still change nodes, if it is the one who drains them.
         drains = "transfers" in scenario.workloads and not awaited[len(users) - 1].done.is_set
-        return (
-            drains or any(c.busy for c in clients) or loop.now < cluster.container_user.busy_until
-        )
+        return drains or any(c.busy for c in clients) or loop.now < container_user.busy_until
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
     if scenario.workloads & {"volumes", "databases", "transfers"}:
@@ -147,7 +151,7 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         check_drill(cluster)
 
 
-def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
+def _await_convergence(cluster: CheckedCluster, asked: Callable[[], bool]) -> None:
     loop = cluster.loop
     deadline = loop.now + CONVERGE_WITHIN_S
     problem: str | None = "requests are still pending"
@@ -161,13 +165,13 @@ def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
     )
 
 
-def _await_last_move(cluster: Cluster) -> None:
+def _await_last_move(cluster: CheckedCluster) -> None:
     """Check that rebalancing comes to an end."""
     loop, moves, began = cluster.loop, cluster.invariants.moves, cluster.loop.now
     _await_convergence(cluster, lambda: loop.now > max(began, moves.last_move_at) + QUIET_S)
 
 
-def _restart_idle_agent(cluster: Cluster) -> None:
+def _restart_idle_agent(cluster: CheckedCluster) -> None:
     """Check that restarting an agent in a stable cluster causes no routing changes."""
     machines = list(cluster.machines.values())
     before = sum(machine.router.step_count for machine in machines)
@@ -180,7 +184,7 @@ def _restart_idle_agent(cluster: Cluster) -> None:
         raise Violation("a restart changes no router", f"{restarted.name} caused {count} steps")
 
 
-def _remove_poisoned(cluster: Cluster) -> None:
+def _remove_poisoned(cluster: CheckedCluster) -> None:
     """Check that a service can be removed even if it makes the reconciler raise exceptions."""
     leader = cluster.leader()
     assert leader is not None, "the cluster is at rest"
@@ -191,7 +195,7 @@ def _remove_poisoned(cluster: Cluster) -> None:
         _await_convergence(cluster, lambda: removed.done.is_set)
 
 
-def _stay_quiet(cluster: Cluster) -> None:
+def _stay_quiet(cluster: CheckedCluster) -> None:
     """Check that a converged cluster stays converged and appends nothing to its log."""
     loop, log = cluster.loop, cluster.invariants.log
     # Let messages that are still in flight arrive first.

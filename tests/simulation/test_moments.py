@@ -7,20 +7,22 @@ from collections.abc import Callable
 import pytest
 
 from swarm import api
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
-from swarm.simulation.world.cluster import Cluster
 
 LOOK_S = 0.01
 
 
-def begun(scenario: Scenario) -> Cluster:
-    cluster = Cluster(scenario, Trace())
+def begun(scenario: Scenario) -> CheckedCluster:
+    cluster = CheckedCluster(scenario, Trace())
     cluster.start_machines()
     return cluster
 
 
-def seconds_until(cluster: Cluster, condition: Callable[[], bool], at_most_s: float) -> float:
+def seconds_until(
+    cluster: CheckedCluster, condition: Callable[[], bool], at_most_s: float
+) -> float:
     began = cluster.loop.now
     while not condition():
         assert cluster.loop.now - began < at_most_s, "it takes too long"
@@ -28,7 +30,7 @@ def seconds_until(cluster: Cluster, condition: Callable[[], bool], at_most_s: fl
     return cluster.loop.now - began
 
 
-def states(cluster: Cluster) -> dict[str, int]:
+def states(cluster: CheckedCluster) -> dict[str, int]:
     leader = cluster.leader()
     return {} if leader is None else {n.id: n.status.state for n in leader.store.nodes()}
 

@@ -11,8 +11,8 @@ import pytest
 from swarm import api
 from swarm.manager.core.validate.transfers import new_move
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
-from swarm.simulation.faults.host_access import ADDRESSES
 from swarm.simulation.faults.new_cluster import force_new_cluster
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.convergence import why_not_converged
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
@@ -22,16 +22,16 @@ from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import transfers
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import volume_steps
-from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import BROKEN_IMAGE
 from swarm.simulation.world.control import Steps
 from swarm.simulation.world.loop import spawn
+from swarm.simulation.world.machine import ADDRESSES
 from tests.support.pins import read_pins
 from tests.support.planted_bugs import BUGS, CONVERGES, LARGE, MOVED, OVERLAP, PAUSED
 
 SECOND_NS = 1_000_000_000
 
-Script = Callable[[Cluster, Client], Steps]
+Script = Callable[[CheckedCluster, Client], Steps]
 
 
 def new_spec(replicas: int) -> api.ServiceSpec:
@@ -56,7 +56,7 @@ def update(user: Client, change: Callable[[api.ServiceSpec], object]) -> Steps:
     return service_id
 
 
-def await_convergence(cluster: Cluster) -> Steps:
+def await_convergence(cluster: CheckedCluster) -> Steps:
     """Raise a Violation unless the cluster converges within eight seconds."""
     deadline = cluster.loop.now + 8.0
     while problem := why_not_converged(cluster):
@@ -65,7 +65,7 @@ def await_convergence(cluster: Cluster) -> Steps:
         yield 0.25
 
 
-def roll_back_while_tasks_wait(cluster: Cluster, user: Client) -> Steps:
+def roll_back_while_tasks_wait(cluster: CheckedCluster, user: Client) -> Steps:
     """Roll back slowly, while failed tasks of a start-first update wait for their restart."""
     spec = new_spec(replicas=3)
     spec.task.restart.delay_ns = 3 * SECOND_NS
@@ -86,7 +86,7 @@ def roll_back_while_tasks_wait(cluster: Cluster, user: Client) -> Steps:
     yield from update(user, lambda new: new.annotations.labels.update(a="b"))
 
 
-def scale_a_paused_update(cluster: Cluster, user: Client) -> Steps:
+def scale_a_paused_update(cluster: CheckedCluster, user: Client) -> Steps:
     """Add a replica after a broken image has paused the update."""
     spec = new_spec(replicas=3)
     spec.update.CopyFrom(
@@ -100,7 +100,7 @@ def scale_a_paused_update(cluster: Cluster, user: Client) -> Steps:
     yield 2.0
 
 
-def recover_after_a_promotion(cluster: Cluster, user: Client) -> Steps:
+def recover_after_a_promotion(cluster: CheckedCluster, user: Client) -> Steps:
     """Force a new cluster from a log that has membership changes after its snapshot."""
     worker = next(name for name, machine in cluster.machines.items() if machine.manager is None)
     yield from user.change_role(worker, manager=True)
@@ -108,7 +108,7 @@ def recover_after_a_promotion(cluster: Cluster, user: Client) -> Steps:
     yield from force_new_cluster(cluster, cluster.streams.of("recovery"))
 
 
-def start_task_while_disks_are_full(cluster: Cluster, user: Client) -> Steps:
+def start_task_while_disks_are_full(cluster: CheckedCluster, user: Client) -> Steps:
     """Make a new task wait for a write that fails. No restart or update rescues the task later."""
     agents = [machine.agent for machine in cluster.machines.values()]
     for agent in agents:
@@ -123,7 +123,7 @@ def start_task_while_disks_are_full(cluster: Cluster, user: Client) -> Steps:
     yield from await_convergence(cluster)
 
 
-def forge_huge_description(cluster: Cluster, user: Client) -> Steps:
+def forge_huge_description(cluster: CheckedCluster, user: Client) -> Steps:
     """Let a worker send one description that is too large for a log entry."""
     worker = next(machine for machine in cluster.machines.values() if machine.manager is None)
     description = worker.full_description()
@@ -133,7 +133,7 @@ def forge_huge_description(cluster: Cluster, user: Client) -> Steps:
     yield 1.0
 
 
-def publish_port_on_two_addresses(cluster: Cluster, user: Client) -> Steps:
+def publish_port_on_two_addresses(cluster: CheckedCluster, user: Client) -> Steps:
     """Let two services publish the same port number, each on its own address."""
     for number, address in enumerate(ADDRESSES):
         spec = new_spec(replicas=1)
@@ -144,7 +144,7 @@ def publish_port_on_two_addresses(cluster: Cluster, user: Client) -> Steps:
     yield from await_convergence(cluster)
 
 
-def move_while_copies_fail(cluster: Cluster, user: Client) -> Steps:
+def move_while_copies_fail(cluster: CheckedCluster, user: Client) -> Steps:
     """Move a database's volumes, although no copy can reach the other node."""
     yield from user.create_service(transfers._new_spec("ledger", "ledger-data", read_only=False))
     yield 2.0
@@ -174,7 +174,7 @@ SCRIPTS: dict[str, tuple[Script, str]] = {
 def run_script(script: Script) -> None:
     # The workload "networks" gives each node a router.
     scenario = Scenario(seed=0, workloads=frozenset({"networks"}), task_history_limit=1)
-    cluster = Cluster(scenario, Trace())
+    cluster = CheckedCluster(scenario, Trace())
     cluster.start_machines()
     cluster.loop.run_until(3.0)
     running = spawn(cluster.loop, script(cluster, Client(cluster, 0)))

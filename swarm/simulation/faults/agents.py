@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import random
 
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.events import Resign
 from swarm.manager.core.orchestrator.node_rules import ORPHAN_AFTER_NS
-from swarm.simulation.workloads.specs import GIB
+from swarm.model.host_access import KINDS
+from swarm.simulation.scenario import GIB
+from swarm.simulation.trace import short_id
 from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
+from swarm.simulation.world.machine import Machine
 from swarm.worker.core import events
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
-    from swarm.simulation.world.machine import Machine
 
 
 class AgentFaults:
@@ -126,3 +126,35 @@ class AgentFaults:
             other.clock.skew_s += ORPHAN_AFTER_NS / 1e9
         yield self._rng.uniform(0.5, 2.0)
         machine.start_agent()
+
+
+def change_allowed(cluster: Cluster, rng: random.Random) -> control.Steps:
+    """Change a node's `--allow` setting, by a reload or by a restart of its agent."""
+    machine = rng.choice(list(cluster.machines.values()))
+    machine.allowed = tuple(kind for kind in KINDS if rng.random() < 0.5)
+    cluster.note(machine.name, "allows", *machine.allowed)
+    if rng.random() < 0.5:
+        machine.reload_settings()
+    else:
+        machine.agent.crash()
+        yield rng.uniform(0.05, 1.0)
+        machine.start_agent()
+    return True
+
+
+def change_health(cluster: Cluster, rng: random.Random) -> control.Steps:
+    """Make a container with advisory health fail its check, or pass it again."""
+    yield 0.0
+    candidates = [
+        (machine.containers, task_id)
+        for machine in cluster.machines.values()
+        for task_id, container in machine.containers.find_advisory().items()
+        # Wait for the first health report, so that the agent gets all reports in their order.
+        if container.first_check_at < cluster.loop.now
+    ]
+    if not candidates:
+        return False
+    containers, task_id = rng.choice(candidates)
+    cluster.note(containers.name, "changes the health of", short_id(task_id))
+    containers.toggle_health(task_id)
+    return True

@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.simulation.violation import Violation
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.manager_host import ManagerHost
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 _POLL_S = 0.3
 # A leader whose disk hangs must step down within this many election timeouts.

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.model.limits import FROM_USER
 from swarm.model.message_limits import clamp_message
 from swarm.simulation.faults.extremes import distort
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import control
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 # These forged labels make a node's description either just under or far over its size limit.
 _LABEL_LENGTH = 4_000
@@ -22,7 +19,7 @@ _CLIENT_NUMBER = 99
 
 
 class Hostile:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: CheckedCluster) -> None:
         self._cluster = cluster
         self._rng: random.Random = cluster.streams.of("hostile values")
         self._client = Client(cluster, _CLIENT_NUMBER)

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core import events as ev
 from swarm.model.host_access import KINDS
-from swarm.simulation.faults.agents import AgentFaults
+from swarm.simulation.faults.agents import AgentFaults, change_allowed, change_health
 from swarm.simulation.faults.disks import DiskFaults
-from swarm.simulation.faults.health import change_health
-from swarm.simulation.faults.host_access import change_allowed
 from swarm.simulation.faults.hostile import Hostile
 from swarm.simulation.faults.new_cluster import force_new_cluster
 from swarm.simulation.faults.roots import RootFaults
 from swarm.simulation.faults.routers import RouterFaults
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.scenario import FLAPPING_HEALTH, HOST_ACCESS
 from swarm.simulation.violation import Violation
 from swarm.simulation.workloads.client import Client
@@ -28,9 +26,6 @@ from swarm.simulation.world.manager_host import ManagerHost
 from swarm.simulation.world.network import NetworkFaults
 from swarm.worker.core import events as agent_events
 
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
-
 _Fault = Callable[[], control.Steps]
 _MANAGERS_MAX = 5
 _MACHINES_MAX = 9
@@ -39,7 +34,7 @@ _MACHINES_MAX = 9
 class Nemesis:
     """Injects the scenario's faults and records how often each occurred in `counts`."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: CheckedCluster) -> None:
         self.counts: dict[str, int] = {}
         self._cluster = cluster
         self._rng: random.Random = cluster.streams.of("storm")

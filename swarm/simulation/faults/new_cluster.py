@@ -12,23 +12,20 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core import recovery
 from swarm.manager.core.raft import MemoryStorage
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.world import control
 from swarm.simulation.world.loop import spawn
 from swarm.simulation.world.manager_host import ManagerHost
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 _CONNECT_S = 0.5
 _NOTHING = (0, 0)
 
 
-def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
+def force_new_cluster(cluster: CheckedCluster, rng: random.Random) -> control.Steps:
     """Crash all managers and recover the cluster from one of them.
 
     Return False if recovery isn't possible.
@@ -85,7 +82,7 @@ def _forgets_voters(host: ManagerHost) -> bool:
     return any(entry.type == api.ENTRY_CONF_CHANGE for entry in unsure)
 
 
-def _recreate_cluster(cluster: Cluster, survivor: ManagerHost) -> None:
+def _recreate_cluster(cluster: CheckedCluster, survivor: ManagerHost) -> None:
     """Turn the surviving manager into a one-manager cluster, and start it with a new Raft ID."""
     machine = survivor.machine
     raft_id = cluster.new_raft_id()
@@ -145,7 +142,7 @@ def _knows_a_manager(host: ManagerHost) -> bool:
     return any(machines[name].manager not in (None, host) for name in host.peers.values())
 
 
-def _keep_connecting(cluster: Cluster) -> control.Steps:
+def _keep_connecting(cluster: CheckedCluster) -> control.Steps:
     """Make leaderless managers keep contacting peers, so they learn if they were removed."""
     while True:
         yield _CONNECT_S

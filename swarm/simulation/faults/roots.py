@@ -1,34 +1,19 @@
-"""Rotates the cluster's root, and steals managers. A root is a number here."""
+"""Rotates the cluster's root, and steals managers."""
 
 from __future__ import annotations
-
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import roots, stolen
-from swarm.model.limits import FORMER_ROOTS_MAX
+from swarm.simulation.faults.disks import DiskFaults
+from swarm.simulation.invariants import CheckedCluster
+from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import control
-
-if TYPE_CHECKING:
-    from swarm.simulation.faults.disks import DiskFaults
-    from swarm.simulation.workloads.client import Client
-    from swarm.simulation.world.cluster import Cluster
-
-FIRST_ROOT = b"1"
-# Each key is unique, and can be found in the bytes of a log entry.
-KEY_PATTERN = rb"<root key \d+>"
-
-
-def can_verify(trusted: Sequence[bytes], issuer: bytes) -> bool:
-    """Return True if a certificate leads to a trusted root, directly or by cross certificates."""
-    return any(0 <= int(issuer) - int(root) <= FORMER_ROOTS_MAX for root in trusted)
 
 
 class RootFaults:
-    def __init__(self, cluster: Cluster, operator: Client, disks: DiskFaults) -> None:
+    def __init__(self, cluster: CheckedCluster, operator: Client, disks: DiskFaults) -> None:
         self._cluster = cluster
         self._operator = operator
         self._disks = disks

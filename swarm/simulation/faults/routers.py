@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import node
 from swarm.model.networks import DEFAULT_DATA_PATH_PORT
 from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.loop import Wait
+from swarm.simulation.world.machine import Machine
 from swarm.worker.core.network.reservations import Published
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
-    from swarm.simulation.world.machine import Machine
 
 
 class RouterFaults:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
 
-from swarm.api.v1.raft_pb2 import ConfState, Entry, HardState
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
-from swarm.manager.core.store import Store
+from swarm.manager.core.store import Store, View
 from swarm.simulation.invariants.access import AccessInvariants
 from swarm.simulation.invariants.autoscaling import check_autoscaling
 from swarm.simulation.invariants.canaries import CanaryInvariants
@@ -19,7 +18,6 @@ from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
 from swarm.simulation.invariants.files import FileInvariants
 from swarm.simulation.invariants.history import History
-from swarm.simulation.invariants.host_access import PortInvariants
 from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
 from swarm.simulation.invariants.liveness import LivenessInvariants
 from swarm.simulation.invariants.log import CommittedLog, TookEffect, check_entries
@@ -28,33 +26,38 @@ from swarm.simulation.invariants.networks import NetworkInvariants
 from swarm.simulation.invariants.outages import OutageInvariants
 from swarm.simulation.invariants.overlap import OverlapInvariants
 from swarm.simulation.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
+from swarm.simulation.invariants.ports import PortInvariants
+from swarm.simulation.invariants.quarantine import check_quarantine
 from swarm.simulation.invariants.raft import RaftInvariants
 from swarm.simulation.invariants.rebalancing import MoveInvariants
 from swarm.simulation.invariants.refusals import RejectionInvariants
 from swarm.simulation.invariants.releases import ReleaseInvariants
 from swarm.simulation.invariants.roots import RootInvariants
+from swarm.simulation.invariants.routers import check_start
 from swarm.simulation.invariants.schedules import ScheduleInvariants
 from swarm.simulation.invariants.states import States
 from swarm.simulation.invariants.tasks import StatusInvariants, TaskInvariants
 from swarm.simulation.invariants.transfers import TransferInvariants
 from swarm.simulation.invariants.updates import UpdateInvariants
 from swarm.simulation.invariants.volumes import VolumeInvariants
+from swarm.simulation.scenario import Scenario
+from swarm.simulation.trace import Trace
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import Containers
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
-    from swarm.simulation.world.manager_host import ManagerHost
+from swarm.simulation.world.manager_host import ManagerHost
+from swarm.simulation.world.routers import Router
+from swarm.worker.runtime.port import TaskRun
 
 
 class Invariants:
-    """Receives events from the simulated managers and raises Violation if a check fails."""
+    """Passes each event of the cluster to its checks, and raises Violation if one fails."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.mirror = mirror = Mirror()
         self.log = CommittedLog()
         self.raft = RaftInvariants(self.log)
         self.tasks = TaskInvariants()
-        self.poison = cluster.poison
+        self._scenario = cluster.scenario
         self._loads = cluster.loads
         self.placement = PlacementInvariants(mirror)
         self.carried = KeepInPlaceInvariants(mirror)
@@ -94,10 +97,10 @@ class Invariants:
         """Record the initial state that all managers share at log index 1."""
         self.log.begin(store.store_version)
         self.mirror.nodes = {node.id: [node] for node in store.nodes()}
-        self.refusals.begin(store.snapshot(0, 0, ConfState()).rows, store.store_version)
+        self.refusals.begin(store.snapshot(0, 0, api.ConfState()).rows, store.store_version)
 
     def on_recovered(
-        self, entries: Sequence[Entry], applied: Sequence[AppliedEntry], store: Store
+        self, entries: Sequence[api.Entry], applied: Sequence[AppliedEntry], store: Store
     ) -> None:
         """Check that `init --force-new-cluster` loses no committed log entry.
 
@@ -114,7 +117,7 @@ class Invariants:
         self.raft.on_new_cluster(beginning.index)
         self.refusals.begin(beginning.image.rows, beginning.image.header.store_version)
 
-    def on_start(self, host: ManagerHost, hard_state: HardState) -> None:
+    def on_start(self, host: ManagerHost, hard_state: api.HardState) -> None:
         self.raft.on_start(host, hard_state)
 
     def on_stop(self, host: ManagerHost) -> None:
@@ -140,7 +143,8 @@ class Invariants:
             check.before_entry(changes)
         for change in changes:
             self.mirror.apply_change(change)
-        for check in (self.tasks, self.poison, self.placement, self.carried, self.volumes):
+        check_quarantine(self._scenario, changes)
+        for check in (self.tasks, self.placement, self.carried, self.volumes):
             check.check_entry(changes)
         check_conditions(self.mirror, changes)
         check_autoscaling(self.mirror, self._loads, changes)
@@ -176,3 +180,29 @@ class Invariants:
         if store.applied_index == self.log.last_index:
             self.refusals.compare_store(store)
         self.states.on_turn(host, core)
+
+    def on_acknowledged(self, manager: str, updates: Sequence[api.TaskStatusUpdate]) -> None:
+        self.statuses.check_acks(manager, updates)
+
+    def on_renewal(self, node_id: str, view: View) -> None:
+        self.roots.check_renewal(node_id, view)
+
+    def on_container_start(self, disk: Containers, task_id: str) -> None:
+        self.volumes.on_start(disk, task_id)
+
+    def on_link_creation(self, router: Router, run: TaskRun) -> None:
+        check_start(router, run, self.networks.lost_node_ids)
+
+    def committed_roots(self) -> list[bytes]:
+        return self.roots.trusted
+
+
+class CheckedCluster(Cluster):
+    """A cluster that the invariants observe."""
+
+    def __init__(self, scenario: Scenario, trace: Trace) -> None:
+        super().__init__(scenario, trace)
+        self.invariants = Invariants(self)
+        self.observer = self.invariants
+        # Workloads add their own conditions for convergence. Each gets the leader.
+        self.checks_at_rest: list[Callable[[ManagerHost], str | None]] = []

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.orchestrator.jobs import is_complete
@@ -15,46 +14,42 @@ from swarm.model.containers import is_container
 from swarm.model.modes import is_job, replicas_of
 from swarm.model.schedules import is_run_active, is_scheduled
 from swarm.model.tasks import SlotKey, has_failed, is_desired_running, is_terminal, slot_key
+from swarm.model.transfers import describe_transfer
 from swarm.model.updates import in_progress, is_paused
-from swarm.simulation.faults.health import health_problem
-from swarm.simulation.invariants import files, ingress
+from swarm.simulation.invariants import CheckedCluster, files, ingress
 from swarm.simulation.invariants.conditions import without_clock
+from swarm.simulation.invariants.quarantine import quarantine_problem
+from swarm.simulation.invariants.releases import MIGRATION
 from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
 from swarm.simulation.trace import short_id, state
-from swarm.simulation.workloads.releases import MIGRATION
-from swarm.simulation.workloads.transfers import find_unfinished
-from swarm.simulation.world.containers import JOB_IMAGE
+from swarm.simulation.world.containers import JOB_IMAGE, Containers
+from swarm.simulation.world.manager_host import ManagerHost
 from swarm.worker.core.volumes import REMOVED_SERVICE
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
-    from swarm.simulation.world.manager_host import ManagerHost
-
 
 # The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
 # the last snapshot are kept for slow followers.
 _LOG_SNAPSHOTS_MAX = 4
 
 
-def why_not_converged(cluster: Cluster) -> str | None:
+def why_not_converged(cluster: CheckedCluster) -> str | None:
     """Describe one way in which the cluster differs from its desired state, or return None."""
     leader = cluster.leader()
     if leader is None:
         return "there is no leader"
     problem = (
-        find_unfinished(cluster, leader.store)
+        _transfers_problem(cluster, leader.store)
         or _managers_problem(cluster, leader)
         or _tasks_problem(cluster, leader.store)
     )
-    if not problem and "notices" in cluster.scenario.workloads:
-        problem = cluster.receiver.find_fault(leader)
+    for find_problem in cluster.checks_at_rest:
+        problem = problem or find_problem(leader)
     if problem or not cluster.scenario.has_networks:
         return problem
     return next(find_routing_problems(cluster, leader.store), None)
 
 
-def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:
+def _managers_problem(cluster: CheckedCluster, leader: ManagerHost) -> str | None:
     applied = leader.live_core.consensus.applied_index
     store = leader.store
     for host in cluster.managers():
@@ -89,23 +84,19 @@ def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:
     return None
 
 
-def _tasks_problem(cluster: Cluster, store: Store) -> str | None:
+def _tasks_problem(cluster: CheckedCluster, store: Store) -> str | None:
     for service in store.services():
         spec = store.spec(service.id, service.revision)
         assert spec is not None, "a current revision"
         if service.HasField("quarantine"):
-            problem = cluster.poison.quarantine_problem(service, store) or _about_to_end(
-                service, store
-            )
-            if problem:
+            problem = quarantine_problem(cluster.scenario, service, store)
+            if problem := problem or _about_to_end(service, store):
                 return f"service {service.name} {problem}"
             continue
         if is_container(spec):
-            if problem := cluster.container_user.find_problem(store, service, spec):
-                return f"container {service.name} {problem}"
-        elif problem := _service_problem(service, spec, store) or cluster.loads.find_problem(
-            service, spec
-        ):
+            continue  # Only its user knows which state it must reach.
+        problem = _service_problem(service, spec, store)
+        if problem := problem or cluster.loads.find_problem(service, spec):
             return problem
     for task in store.tasks():
         if (service := store.service(task.service_id)) is None:
@@ -194,7 +185,7 @@ def _nodes_problem(store: Store) -> str | None:
     return None
 
 
-def _machines_problem(cluster: Cluster, store: Store) -> str | None:
+def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
     """Report a machine whose containers or agent state don't match the store."""
     is_hostile = "hostile_worker" in cluster.scenario.faults
     for name, machine in cluster.machines.items():
@@ -218,7 +209,7 @@ def _machines_problem(cluster: Cluster, store: Store) -> str | None:
             files.holdings_problem(name, machine.agent.core, store)
             # A compromised worker forges task statuses, so the store may disagree with its agent.
             or (not is_hostile and status_problem(name, machine.agent.core, store))
-            or (not is_hostile and health_problem(machine.containers, store))
+            or (not is_hostile and _health_problem(machine.containers, store))
             or ingress.table_problem(cluster, name, store)
         )
         if problem:
@@ -288,4 +279,24 @@ def _update_problem(service: api.Service, spec: api.ServiceSpec) -> str | None:
         and spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE
     ):
         return f"is paused while rolling back, though it should not be: {service.update.message}"
+    return None
+
+
+def _health_problem(containers: Containers, store: Store) -> str | None:
+    """Report a running container whose advisory health differs from the stored one."""
+    for task_id, container in containers.find_advisory().items():
+        task, actual = store.task(task_id), container.health.status.value
+        if task is not None and (stored := task.status.container.health) != actual:
+            return f"task {short_id(task_id)} is {actual}, but the store has {stored!r}"
+    return None
+
+
+def _transfers_problem(cluster: CheckedCluster, view: View) -> str | None:
+    """Describe a transfer that hasn't ended, or files that one has left. Otherwise return None."""
+    for row in view.rows(api.Transfer):
+        if row.phase < api.TRANSFER_PHASE_KEEPING:
+            return f"the {describe_transfer(row)} is in {api.TransferPhase.Name(row.phase)}"
+    for name, machine in cluster.machines.items():
+        if machine.agent.steps.running or machine.agent.steps.staged:
+            return f"{name} still has steps or staging folders"
     return None

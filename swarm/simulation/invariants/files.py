@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.dispatcher.secrets_configs import needed_by
 from swarm.manager.core.store import RowKey, Store, StoreChange, files_of_container
 from swarm.model.schedules import is_run_active
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.tasks import is_desired_running
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.cluster import Cluster
 from swarm.worker.core.state_machine import AgentCore
-from swarm.worker.core.task import Phase
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 _POLL_S = 0.5
-_TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
 
 
 class FileInvariants:
@@ -112,41 +107,6 @@ def _usage_problem(store: Store) -> str | None:
                     f"{row.spec.annotations.name} is wrongly listed as used by {found or 'nobody'}"
                 )
     return None
-
-
-def check_given(name: str, core: AgentCore) -> None:
-    """Check that the agent has the secrets and configs of each task it is about to prepare."""
-    for life in core.tasks.values():
-        if life.phase not in _TO_PREPARE or not life.served or life.withdrawn:
-            continue
-        if life.spec is None or not is_desired_running(life.task) or is_terminal(life.task):
-            continue
-        held = {
-            api.TABLE_SECRET: core.dependencies.secrets,
-            api.TABLE_CONFIG: core.dependencies.configs,
-        }
-        for table, key in files_of_container(life.spec.task.container):
-            if key not in held[table]:
-                raise Violation(
-                    "a task has its secrets and configs before it is prepared",
-                    f"{name} lacks {key} for task {short_id(life.id)}",
-                )
-
-
-def check_held(name: str, core: AgentCore) -> None:
-    """Check that the agent holds only secrets and configs that its tasks refer to."""
-    held = [*core.dependencies.secrets, *core.dependencies.configs]
-    if not held:
-        return
-    named = {
-        key
-        for life in core.tasks.values()
-        if life.spec is not None
-        for _, key in files_of_container(life.spec.task.container)
-    }
-    for key in held:
-        if key not in named:
-            raise Violation("a node holds what its tasks need", f"{name} holds {key}")
 
 
 def holdings_problem(name: str, core: AgentCore, store: Store) -> str | None:

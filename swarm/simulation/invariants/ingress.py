@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Store, is_down
@@ -12,10 +11,8 @@ from swarm.model.scale import Scale
 from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.cluster import Cluster
 from swarm.worker.core.network.routes import TaskRoute
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 _POLL_S = 0.5
 # An agent may briefly keep routing to a stopped task, because the routing update may be delayed.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core import effects as fx
@@ -11,9 +11,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.dispatcher.liveness import SILENT, heartbeat_period_ns
 from swarm.manager.core.store import is_down
 from swarm.simulation.violation import Violation
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.manager_host import ManagerHost
+from swarm.simulation.world.manager_host import ManagerHost
 
 # A heartbeat protects its node for longer than this, whatever the clocks' drift.
 _SAFE_PERIODS = 4

@@ -6,7 +6,6 @@ All managers must apply the same entry at each index and end up with identical t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 from zlib import crc32
 
 from swarm import api
@@ -20,9 +19,7 @@ from swarm.manager.core.store.kinds import TABLES
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.simulation.invariants.conditions import is_clock_report
 from swarm.simulation.violation import Violation
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.manager_host import ManagerHost
+from swarm.simulation.world.manager_host import ManagerHost
 
 # A (request ID, resulting store version) pair for each request that took effect.
 TookEffect = list[tuple[str, int]]

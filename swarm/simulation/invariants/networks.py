@@ -11,7 +11,7 @@ from swarm.model.networks import ip_of
 from swarm.model.tasks import is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
-from swarm.simulation.workloads.overlays import MACHINE_ROUTE
+from swarm.simulation.world.machine import MACHINE_ROUTE
 
 ONE_OWNER = "an address has one owner"
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core import effects as fx
@@ -13,9 +12,7 @@ from swarm.manager.core.raft.tracker import TrackerConfig
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.simulation.invariants.log import CommittedLog
 from swarm.simulation.violation import Violation
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.manager_host import ManagerHost
+from swarm.simulation.world.manager_host import ManagerHost
 
 
 @dataclass(slots=True)

@@ -11,7 +11,9 @@ from swarm.model.updates import is_paused
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
-from swarm.simulation.workloads.releases import MIGRATION, release_of
+
+STACK = "releases"
+MIGRATION = f"{STACK}_migrate"
 
 
 class ReleaseInvariants:
@@ -69,3 +71,8 @@ class ReleaseInvariants:
                 "no task of a release starts before its job has succeeded",
                 f"task {short_id(task.id)} of {task.service_name}, release {release_of(spec)}",
             )
+
+
+def release_of(spec: api.ServiceSpec) -> str:
+    """Return the version of the stack that a spec belongs to, or "" for another service."""
+    return spec.task.container.labels.get(STACK, "")

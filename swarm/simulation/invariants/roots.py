@@ -5,20 +5,19 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.roots import is_rotating, trusted_roots
-from swarm.simulation.faults.roots import FIRST_ROOT, KEY_PATTERN, can_verify
 from swarm.simulation.violation import Violation
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.machine import Machine
+from swarm.simulation.world.machine import Machine
+from swarm.simulation.world.roots import FIRST_ROOT, can_verify
 
 REACHABLE = "every ready node can reach the managers during a rotation"
 KEPT_FROM_THIEF = "no removed manager's disk holds the new key"
+# Each key is unique, and can be found in the bytes of a log entry.
+_KEY_PATTERN = rb"<root key \d+>"
 
 
 class RootInvariants:
@@ -65,7 +64,7 @@ class RootInvariants:
         held.add((view.cluster() or api.Cluster()).secrets.root_key_pem)
         for effect in effects:
             for entry in effect.entries if isinstance(effect, fx.Persist) else ():
-                held.update(re.findall(KEY_PATTERN, entry.data))
+                held.update(re.findall(_KEY_PATTERN, entry.data))
         self._check_keys(node_id)
 
     def _check_keys(self, node_id: str) -> None:

@@ -1,16 +1,15 @@
-"""Invariants for each node's routes and nftables entries, during changes and after convergence."""
+"""Invariants for each node's routes and nftables entries, at a task's start and at rest."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from itertools import product
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.store import Store
 from swarm.model.networks import LOCAL_SUBNET, LOCALHOST, SPARE_LOCAL_SUBNET, ip_of
 from swarm.model.tasks import is_terminal
-from swarm.simulation.faults.host_access import ADDRESSES
 from swarm.simulation.invariants.networks import ONE_OWNER
 from swarm.simulation.invariants.walk import (
     OUTSIDE_ADDRESS,
@@ -22,20 +21,18 @@ from swarm.simulation.invariants.walk import (
 )
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.cluster import Cluster
+from swarm.simulation.world.machine import ADDRESSES
+from swarm.simulation.world.routers import Router
 from swarm.worker.core.network import facts
-from swarm.worker.core.network.facts import Element, Fact, Route, Step, link_device, strip_prefix
+from swarm.worker.core.network.facts import Element, Route, link_device, strip_prefix
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.port import TaskRun
 
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
-    from swarm.simulation.world.routers import Router
 
-
-def check_start(router: Router, run: TaskRun) -> None:
+def check_start(router: Router, run: TaskRun, lost_node_ids: Collection[str]) -> None:
     """Check that a starting container can send packets and has a unique IP address."""
     cluster, name = router.machine.cluster, f"task {short_id(run.task_id)} on {router.machine.name}"
-    lost = cluster.invariants.networks.lost_node_ids
     for network in run.networks:
         address = strip_prefix(network.address)
         own = Element("own", (link_device(run.task_id, network.network_id), address))
@@ -47,47 +44,9 @@ def check_start(router: Router, run: TaskRun) -> None:
             if network.network_id == facts.LOCAL_NETWORK.id:
                 is_allowed = other.node_id != router.machine.name
             else:
-                is_allowed = other.node_id in lost or router.machine.name in lost
+                is_allowed = other.node_id in lost_node_ids or router.machine.name in lost_node_ids
             if not is_allowed:
                 raise Violation(ONE_OWNER, f"{name} starts with the address of {other}")
-
-
-def check_link_removal(router: Router, device: str) -> None:
-    """Check that the agent never deletes the link of a build, or of a task that it still manages.
-
-    An orphaned task is exempt, because the managers may have given its address to another task.
-    """
-    task_id, core = router.task_id_by_link.get(device, ""), router.machine.agent.core
-    task = core.tasks.get(task_id) if core is not None else None
-    is_managed = task is not None and task.status.state != api.TASK_STATE_ORPHANED
-    if is_managed or router.is_building(task_id):
-        raise Violation(
-            "a running task keeps its links", f"task {short_id(task_id)} on {router.machine.name}"
-        )
-
-
-def check_order(router: Router, step: Step) -> None:
-    """Check that every remote load balancer backend still has a route after a router change."""
-    addresses = _find_targets(step.added)
-    unrouted = {strip_prefix(fact.destination) for fact in step.removed if isinstance(fact, Route)}
-    if unrouted and not step.added:
-        addresses |= unrouted & _find_targets(router.facts_by_key.values())
-    for address in sorted(addresses):
-        # Skip local tasks, because the kernel removes their routes when their containers exit.
-        needed = Route(f"{address}/32", "", ""), Element("selves", (address, address))
-        if not any(facts.identify_fact(fact) in router.facts_by_key for fact in needed):
-            raise Violation(
-                "connections go only to tasks with a route", f"{address} on {router.machine.name}"
-            )
-
-
-def _find_targets(found: Iterable[Fact]) -> set[str]:
-    """Return the IP addresses of the load balancer backends in the given router entries."""
-    return {
-        str(fact.value[0])
-        for fact in found
-        if isinstance(fact, Element) and fact.map in ("slots", "port_slots")
-    }
 
 
 class _Link(NamedTuple):

@@ -6,13 +6,9 @@ keep the number of states small, lags are capped at 8 and the managers' identiti
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from swarm.manager.core.raft import Role
 from swarm.manager.core.state_machine import ManagerCore
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.manager_host import ManagerHost
+from swarm.simulation.world.manager_host import ManagerHost
 
 _LAG_MAX = 8
 _ROLES = {role: number for number, role in enumerate(Role)}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
@@ -13,10 +12,8 @@ from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.workloads import specs
 from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import BROKEN_IMAGE
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 STACK = "canaries"
 SERVICE = f"{STACK}_web"

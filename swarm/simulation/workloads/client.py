@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
@@ -14,22 +13,18 @@ from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node, with_replicas
 from swarm.model.settings import MULTI_WRITER, REBALANCE, SCHEDULE, has_schedule
 from swarm.model.units import NS_PER_SECOND
-from swarm.simulation.faults import host_access
-from swarm.simulation.faults.health import add_advisory_check
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.access import TEAM
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
+from swarm.simulation.invariants.releases import release_of
 from swarm.simulation.invariants.volumes import ORDERS
 from swarm.simulation.scenario import FLAPPING_HEALTH, HOST_ACCESS
 from swarm.simulation.workloads import canaries, overlays, specs, volume_removal
 from swarm.simulation.workloads.doomed import draw_doomed
 from swarm.simulation.workloads.files import ClientFiles
 from swarm.simulation.workloads.inspections import inspect_cluster
-from swarm.simulation.workloads.releases import release_of
-from swarm.simulation.world import control, load
+from swarm.simulation.world import control
 from swarm.simulation.world.containers import BROKEN_IMAGE, LONG_GRACE_S
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 # Some clients get a one-second timeout, so that they give up without knowing a request's outcome.
 _TIMEOUTS_S = (1.0, 20.0, 20.0)
@@ -54,7 +49,7 @@ _Service = tuple[str, int, api.ServiceSpec]
 class Client:
     """A simulated user who sends one request at a time over the cluster's network."""
 
-    def __init__(self, cluster: Cluster, number: int) -> None:
+    def __init__(self, cluster: CheckedCluster, number: int) -> None:
         self.name = f"c{number}"
         self._cluster = cluster
         self._rng: random.Random = cluster.streams.of(f"client/{number}")
@@ -233,7 +228,7 @@ class Client:
                 case "health_checks" if rng.random() < 0.7:
                     spec.task.container.health_check.test[:] = ("CMD", "true")
                 case "flapping_health":
-                    add_advisory_check(spec)
+                    specs.add_advisory_check(spec)
                 case "long_stops" if rng.random() < 0.5:
                     spec.task.container.stop_grace_period_ns = LONG_GRACE_S * NS_PER_SECOND
                 case "global_services" if rng.random() < 0.6:
@@ -251,13 +246,13 @@ class Client:
                 case "autoscaling" if spec.HasField("replicated") and not spec.HasField(
                     "remove_after_ns"
                 ):
-                    load.draw_autoscaling(rng, spec)
+                    specs.draw_autoscaling(rng, spec)
                 case "placement":
                     specs.draw_placement(rng, spec)
                 case "reservations":
                     specs.draw_reservations(rng, spec)
                 case "host_access":
-                    host_access.draw_needs(rng, spec)
+                    specs.draw_host_access(rng, spec)
                 case "volumes" if not is_job(spec) and rng.random() < 0.8:
                     specs.draw_volume(rng, spec)
                 case "networks":
@@ -437,7 +432,7 @@ class Client:
                 # replicated one.
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
-                load.limit_autoscaling(spec, _REPLICAS_AT_REST)
+                specs.limit_autoscaling(spec, _REPLICAS_AT_REST)
                 specs.fix_image(spec)
                 overlays.leave_small_network(spec)
                 specs.relax_max_replicas(spec)
@@ -546,7 +541,7 @@ def _read_node(view: View, name: str) -> tuple[int, api.NodeSpec] | None:
     return (found.meta.version, deepcopy(found.spec)) if found is not None else None
 
 
-def _live_members(cluster: Cluster) -> frozenset[int]:
+def _live_members(cluster: CheckedCluster) -> frozenset[int]:
     leader = cluster.leader()
     members = leader.core.reachable_members() if leader is not None and leader.core else None
     return members or frozenset()

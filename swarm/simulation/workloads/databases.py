@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from swarm import api
 from swarm.manager.core.scheduler.nodes import count_nodes, is_available
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
@@ -12,14 +10,12 @@ from swarm.manager.core.volumes.holds import may_return
 from swarm.manager.core.volumes.records import get_record, records_of_task
 from swarm.model.tasks import data_of, is_desired_running
 from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.volumes import ORDERS
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import control
 from swarm.simulation.world.containers import Volume
 from swarm.simulation.world.loop import Signal, Wait
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 # These numbers name the two users' clients. No other client has them.
 _OWNER, _ADVISED = 90, 91
@@ -32,7 +28,7 @@ _Advice = tuple[str, str, api.VolumeAction.ValueType]
 class DatabaseUser:
     """Stops, removes, renames and abandons one database, next to a global backup service."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: CheckedCluster) -> None:
         self._cluster = cluster
         self._rng = cluster.streams.of("databases")
         self._client = Client(cluster, _OWNER)
@@ -92,7 +88,7 @@ def _new_spec(name: str) -> api.ServiceSpec:
     return spec
 
 
-def follow_advice(cluster: Cluster, repaired: Signal) -> control.Steps:
+def follow_advice(cluster: CheckedCluster, repaired: Signal) -> control.Steps:
     """Once the faults are `repaired`, make the decisions about volumes that tasks wait for."""
     client = Client(cluster, _ADVISED)
     yield Wait(repaired)
@@ -104,7 +100,7 @@ def follow_advice(cluster: Cluster, repaired: Signal) -> control.Steps:
             yield from client.choose_volume(name, [node_id], action)
 
 
-def _find_advice(cluster: Cluster, view: View) -> _Advice | None:
+def _find_advice(cluster: CheckedCluster, view: View) -> _Advice | None:
     nodes = count_nodes(view)
     if any(node.status.state != api.NODE_STATE_READY for node in view.nodes()):
         return None

@@ -1,23 +1,15 @@
-"""Secrets and configs for the simulated workload.
-
-Each one contains a marker followed by its own name, which makes leaked or swapped data easy to
-detect.
-"""
+"""Secrets and configs for the simulated workload."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
 
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import objects, resolve, secrets_configs
-from swarm.simulation.violation import Violation
 from swarm.simulation.world import control
-from swarm.worker.runtime.port import TaskFile
+from swarm.simulation.world.agent_checks import CONFIG_MARK, SECRET_MARK
 
-SECRET_MARK = b"the secret bytes of "
-CONFIG_MARK = b"the bytes of "
 _NAMES_MAX = 3
 
 
@@ -82,17 +74,3 @@ def _secret_id(view: View, name: str) -> str:
 
 def _config_id(view: View, name: str) -> str:
     return resolve.find_object(view, api.Config, name).id
-
-
-def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:
-    """Check that each secret and config given to a task has the right content."""
-    for file in laid:
-        mark = SECRET_MARK if file.target.startswith("/run/secrets/") else CONFIG_MARK
-        if file.data != mark + file.target.rpartition("/")[2].encode():
-            raise Violation("a task is given its own files", f"{task_id}: {file.target}")
-
-
-def check_row(node: str, kind: str, value: bytes) -> None:
-    """Check that a row written to the agent's database contains no secret data."""
-    if SECRET_MARK in value:
-        raise Violation("no secret on a worker's disk", f"{node}: a row of kind {kind}")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.attention.outbox import Message, Outbox
@@ -13,11 +11,9 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import channels, objects
 from swarm.simulation.violation import Violation
 from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.loop import Wait
 from swarm.simulation.world.manager_host import ManagerHost
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 SENT_ONCE = "a notice is repeated only if its leader was lost"
 # Faults last for seconds here, so a problem is reported after a second or two.

@@ -11,8 +11,6 @@ from swarm.manager.core.validate import networks
 from swarm.model.modes import is_job
 from swarm.simulation.world import control
 
-# All machines are in this subnet, as in many clouds. It covers the start of the address pool.
-MACHINE_ROUTE = "10.0.0.0/16"
 # This network has so few addresses that they are soon reused and sometimes run out.
 _SMALL = "small"
 # The candidate subnets for each network name. An empty string lets the cluster choose. The networks

@@ -3,28 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import stack, stack_rollback
 from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.invariants.releases import MIGRATION, STACK, release_of
 from swarm.simulation.workloads import specs
 from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import BROKEN_IMAGE, JOB_IMAGE
 
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
-
-STACK = "releases"
-MIGRATION = f"{STACK}_migrate"
 _WEB = f"{STACK}_web"
 _TIMEOUT_S = 5.0
-
-
-def release_of(spec: api.ServiceSpec) -> str:
-    """Return the version of the stack that a spec belongs to, or "" for another service."""
-    return spec.task.container.labels.get(STACK, "")
 
 
 class ReleaseUser:

@@ -7,31 +7,21 @@ from copy import deepcopy
 
 from swarm import api
 from swarm.manager.core.store import View
+from swarm.model import settings
+from swarm.model.autoscaling import policy_of
 from swarm.model.host_access import needed_access
-from swarm.model.settings import (
-    MULTI_WRITER,
-    RESTART_MAX_DELAY,
-    SCHEDULE,
-    SCHEDULE_CATCH_UP,
-    SCHEDULE_OVERLAP,
-)
+from swarm.model.networks import LOCALHOST
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_paused
-from swarm.simulation.faults.host_access import clear_needs
 from swarm.simulation.scenario import CPU, GIB
 from swarm.simulation.world.containers import BROKEN_IMAGE, JOB_IMAGE
+from swarm.simulation.world.machine import ADDRESSES, ZONE, ZONES
 
-_ZONE = "zone"
-_ZONES = ("a", "b")
-# Each node has enough GPUs for the services that remain at the end of a run.
-_GPUS = ("g0", "g1", "g2", "g3")
 _REPLICAS_PER_NODE_AT_REST = 2
-
-
 _COMPLETIONS_MAX = 6
-
-
+# Use few port numbers, so that services compete for them.
+_PORTS = (8080, 8080, 8081)
 # Use only a few volume names, so that services often share one.
 _VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "local-{{.Node.ID}}")
 
@@ -54,7 +44,7 @@ def draw_updates(rng: random.Random, spec: api.ServiceSpec, *, rolls_back: bool)
 def draw_restart_delay(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Give the spec a short restart delay, and a limit for its backoff."""
     spec.task.restart.delay_ns = rng.choice((0, NS_PER_SECOND // 5, NS_PER_SECOND))
-    spec.annotations.labels[RESTART_MAX_DELAY.label] = rng.choice(("0", "1s", "4s"))
+    spec.annotations.labels[settings.RESTART_MAX_DELAY.label] = rng.choice(("0", "1s", "4s"))
 
 
 def paused_updates(view: View) -> list[tuple[str, int, api.ServiceSpec]]:
@@ -75,13 +65,6 @@ def fix_image(spec: api.ServiceSpec) -> None:
     """Give the spec a working image if it has the deliberately broken one."""
     if spec.task.container.image == BROKEN_IMAGE:
         spec.task.container.image = "image:0"
-
-
-def gpus_of(number: int) -> list[api.GenericResource]:
-    """Return a node's GPUs. Even-numbered nodes list them by name, and the others give a count."""
-    if number % 2:
-        return [api.GenericResource(kind="gpu", count=len(_GPUS))]
-    return [api.GenericResource(kind="gpu", names=_GPUS)]
 
 
 def quarter_of(whole: api.Resources) -> api.Resources:
@@ -108,31 +91,26 @@ def draw_placement(rng: random.Random, spec: api.ServiceSpec) -> None:
     placement = spec.task.placement
     placement.Clear()
     if rng.random() < 0.5:
-        placement.constraints.append(f"node.labels.{_ZONE}!={rng.choice(_ZONES)}")
+        placement.constraints.append(f"node.labels.{ZONE}!={rng.choice(ZONES)}")
     if rng.random() < 0.3:
-        spread = api.PlacementPreference(spread_descriptor=f"node.labels.{_ZONE}")
+        spread = api.PlacementPreference(spread_descriptor=f"node.labels.{ZONE}")
         placement.preferences.append(spread)
     many = spec.HasField("replicated") or spec.HasField("replicated_job")
     if many and rng.random() < 0.4:
         placement.max_replicas_per_node = rng.choice((1, 2))
 
 
-def first_zone(number: int, spec: api.NodeSpec) -> None:
-    """Assign a node its initial zone, round-robin."""
-    spec.annotations.labels[_ZONE] = _ZONES[number % len(_ZONES)]
-
-
 def draw_zone(rng: random.Random, spec: api.NodeSpec) -> None:
     """Move the node to a random zone, or remove its zone label."""
-    spec.annotations.labels.pop(_ZONE, None)
-    zone = rng.choice((*_ZONES, ""))
+    spec.annotations.labels.pop(ZONE, None)
+    zone = rng.choice((*ZONES, ""))
     if zone:
-        spec.annotations.labels[_ZONE] = zone
+        spec.annotations.labels[ZONE] = zone
 
 
 def leave_zone(spec: api.NodeSpec) -> None:
     """Remove the node's zone label, so that it satisfies every generated constraint."""
-    spec.annotations.labels.pop(_ZONE, None)
+    spec.annotations.labels.pop(ZONE, None)
 
 
 def is_demanding(spec: api.ServiceSpec) -> bool:
@@ -185,15 +163,15 @@ def draw_schedule(rng: random.Random, spec: api.ServiceSpec) -> None:
     remove_schedule(spec)
     if rng.random() < 0.9:
         labels = spec.annotations.labels
-        labels[SCHEDULE.label] = rng.choice(
+        labels[settings.SCHEDULE.label] = rng.choice(
             ("* * * * * *", "*/2 * * * * *", "*/5 * * * * *", "manual")
         )
-        labels[SCHEDULE_OVERLAP.label] = rng.choice(("skip", "skip", "replace"))
-        labels[SCHEDULE_CATCH_UP.label] = rng.choice(("0s", "1h"))
+        labels[settings.SCHEDULE_OVERLAP.label] = rng.choice(("skip", "skip", "replace"))
+        labels[settings.SCHEDULE_CATCH_UP.label] = rng.choice(("0s", "1h"))
 
 
 def remove_schedule(spec: api.ServiceSpec) -> None:
-    for setting in (SCHEDULE, SCHEDULE_OVERLAP, SCHEDULE_CATCH_UP):
+    for setting in (settings.SCHEDULE, settings.SCHEDULE_OVERLAP, settings.SCHEDULE_CATCH_UP):
         spec.annotations.labels.pop(setting.label, None)
 
 
@@ -223,7 +201,55 @@ def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
 def fit_on_one_node(spec: api.ServiceSpec) -> None:
     """Relax a service's limits so that all of its tasks fit on the node that has its volume."""
     if spec.task.container.mounts:
-        spec.annotations.labels[MULTI_WRITER.label] = "true"
+        spec.annotations.labels[settings.MULTI_WRITER.label] = "true"
         spec.task.resources.Clear()
-        clear_needs(spec.task.container)
+        _clear_host_access(spec.task.container)
         spec.task.placement.max_replicas_per_node = 0
+
+
+def draw_autoscaling(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Give the spec random autoscaling labels, or take them away. Each task should use one CPU."""
+    least = rng.choice((1, 1, 2))
+    value_by_setting = {
+        settings.AUTOSCALE_CPU: "1",
+        settings.AUTOSCALE_MIN: str(least),
+        settings.AUTOSCALE_MAX: str(rng.randint(least, 5)),
+        settings.AUTOSCALE_DOWN_AFTER: rng.choice(("0", "2s")),
+    }
+    is_on = rng.random() < 0.8
+    for setting, value in value_by_setting.items():
+        spec.annotations.labels.pop(setting.label, None)
+        if is_on:
+            spec.annotations.labels[setting.label] = value
+
+
+def limit_autoscaling(spec: api.ServiceSpec, replicas: int) -> None:
+    """Lower the limit of an autoscaled service to this many replicas."""
+    if (policy := policy_of(spec)) is not None and policy.replicas_max > replicas:
+        spec.annotations.labels[settings.AUTOSCALE_MAX.label] = str(replicas)
+
+
+def add_advisory_check(spec: api.ServiceSpec) -> None:
+    spec.task.container.health_check.test[:] = ("CMD", "true")
+    spec.task.container.health_is_advisory = True
+
+
+def draw_host_access(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Make the spec request random host access, and sometimes publish a port on a random IP."""
+    container = spec.task.container
+    _clear_host_access(container)
+    container.privileged, container.host_pid = rng.random() < 0.4, rng.random() < 0.2
+    if rng.random() < 0.3:
+        container.devices.add(source="/dev/fuse")
+    if spec.HasField("endpoint") or rng.random() < 0.5:
+        del spec.endpoint.ports[:]
+        spec.endpoint.ports.add(
+            target_port=80,
+            published_port=rng.choice(_PORTS),
+            host_ip=rng.choice((*ADDRESSES, *ADDRESSES, LOCALHOST, "")),
+        )
+
+
+def _clear_host_access(container: api.ContainerSpec) -> None:
+    for name in ("privileged", "host_pid", "devices"):
+        container.ClearField(name)

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import containers, service
-from swarm.model.containers import is_stopped, new_container_spec
+from swarm.model.containers import is_container, is_stopped, new_container_spec
 from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import in_progress
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.world import control
 from swarm.simulation.world.containers import BROKEN_IMAGE
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
+from swarm.simulation.world.manager_host import ManagerHost
 
 _NAME = "docker"
 _VERBS = ("start", "start", "restart", "stop", "SIGKILL", "SIGTERM")
@@ -28,7 +25,7 @@ _PORT = api.PortConfig(target_port=80, published_port=8000)
 class ContainerUser:
     """Sends the requests, and knows from the log which state each container must reach."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: CheckedCluster) -> None:
         self._cluster = cluster
         self._rng = cluster.streams.of("containers")
         # Maps the id of each request to its container's name and its verb.
@@ -85,8 +82,17 @@ class ContainerUser:
 
         return build
 
-    def find_problem(self, view: View, row: api.Service, spec: api.ServiceSpec) -> str | None:
+    def find_problem(self, leader: ManagerHost) -> str | None:
         """Say what is half done about a container in a cluster at rest, or return None."""
+        for row in leader.store.services():
+            spec = leader.store.spec(row.id, row.revision)
+            if spec is None or not is_container(spec) or row.HasField("quarantine"):
+                continue
+            if problem := self._examine_container(leader.store, row, spec):
+                return f"container {row.name} {problem}"
+        return None
+
+    def _examine_container(self, view: View, row: api.Service, spec: api.ServiceSpec) -> str | None:
         accepted = (self._asked.get(key) for key in self._cluster.invariants.log.accepted_requests)
         verbs = [asked[1] for asked in accepted if asked and asked[0] == row.name]
         alive = [task for task in view.tasks_of_service(row.id) if not is_terminal(task)]

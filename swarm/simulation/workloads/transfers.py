@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import backup_targets, objects, service, transfers
 from swarm.manager.core.volumes.records import records_named
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
-from swarm.model.transfers import describe_transfer, has_ended
+from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.volumes import ORDERS
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import control
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 # This number names the user's client. No other client has it.
 _CLIENT = 92
@@ -27,7 +24,7 @@ _TARGET, _LEDGER, _READER = "offsite", "ledger", "ledger-reader"
 class TransferUser:
     """Runs a database with three volumes and a reader, but transfers other volumes too."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: CheckedCluster) -> None:
         self._cluster = cluster
         self._rng = cluster.streams.of("transfers")
         self._client = Client(cluster, _CLIENT)
@@ -107,17 +104,6 @@ class TransferUser:
         yield from self._client.change_node(record.node_id, drain)
         yield self._rng.uniform(1.0, 4.0)
         yield from self._client.change_node(record.node_id, activate)
-
-
-def find_unfinished(cluster: Cluster, view: View) -> str | None:
-    """Describe a transfer that hasn't ended, or files that one has left. Otherwise return None."""
-    for row in view.rows(api.Transfer):
-        if row.phase < api.TRANSFER_PHASE_KEEPING:
-            return f"the {describe_transfer(row)} is in {api.TransferPhase.Name(row.phase)}"
-    for name, machine in cluster.machines.items():
-        if machine.agent.steps.running or machine.agent.steps.staged:
-            return f"{name} still has steps or staging folders"
-    return None
 
 
 def _add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:

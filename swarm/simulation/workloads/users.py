@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
@@ -13,10 +12,8 @@ from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.access import STACKS, TEAM
 from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.loop import Wait, spawn
-
-if TYPE_CHECKING:
-    from swarm.simulation.world.cluster import Cluster
 
 _TIMEOUT_S = 5.0
 _ADMIN = api.Caller(kind=api.CALLER_KIND_SOCKET, who="root")

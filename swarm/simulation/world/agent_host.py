@@ -9,13 +9,11 @@ from swarm import api
 from swarm.model.containers import is_container
 from swarm.model.networks import ip_of
 from swarm.model.tasks import is_terminal
-from swarm.simulation.faults.roots import can_verify
-from swarm.simulation.invariants.files import check_given, check_held
-from swarm.simulation.invariants.host_access import check_allowed
 from swarm.simulation.violation import Violation
-from swarm.simulation.workloads.files import check_row
+from swarm.simulation.world.agent_checks import check_allowed, check_given, check_held, check_row
 from swarm.simulation.world.containers import Containers
 from swarm.simulation.world.loop import Restartable
+from swarm.simulation.world.roots import can_verify
 from swarm.simulation.world.volume_steps import StepRunner
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.routes import RouteRows

@@ -1,37 +1,54 @@
-"""A simulated cluster with its machines, network, event loop and invariant checks."""
+"""A simulated cluster with its machines, network and event loop."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from typing import Protocol
 
 from swarm import api
-from swarm.manager.core.consensus import Timing
+from swarm.manager.core.consensus import AppliedEntry, Timing
+from swarm.manager.core.effects import Effect
+from swarm.manager.core.events import Event
 from swarm.manager.core.recovery import NewCluster
-from swarm.manager.core.store import Store
+from swarm.manager.core.store import Store, View
 from swarm.manager.core.validate import cluster as bootstrap
-from swarm.simulation.faults.poison import Poison
-from swarm.simulation.faults.roots import FIRST_ROOT
-from swarm.simulation.invariants import Invariants
-from swarm.simulation.scenario import POISON, Scenario, Streams
+from swarm.simulation.scenario import Scenario, Streams
 from swarm.simulation.trace import Trace
-from swarm.simulation.workloads.notices import Receiver
-from swarm.simulation.workloads.specs import first_zone
-from swarm.simulation.workloads.standalone import ContainerUser
-from swarm.simulation.world.containers import Behaviour, Volume
+from swarm.simulation.world.containers import Behaviour, Containers, Volume
 from swarm.simulation.world.disk import Disk
 from swarm.simulation.world.load import Loads
 from swarm.simulation.world.loop import EPOCH_NS, Clock, Loop
-from swarm.simulation.world.machine import Machine
+from swarm.simulation.world.machine import ZONE, ZONES, Machine
 from swarm.simulation.world.manager_host import ManagerHost
 from swarm.simulation.world.network import Network
+from swarm.simulation.world.roots import FIRST_ROOT
+from swarm.simulation.world.routers import Router
+from swarm.worker.runtime.port import TaskRun
 
-# The fraction of service revisions for which the reconciler hits an injected exception.
-_POISONED_SHARE = 0.1
+
+class Observer(Protocol):
+    """Is told what happens in the cluster, and raises Violation if that breaks a rule."""
+
+    def begin(self, store: Store) -> None: ...
+    def on_start(self, host: ManagerHost, hard_state: api.HardState) -> None: ...
+    def on_stop(self, host: ManagerHost) -> None: ...
+    def on_applied(self, host: ManagerHost, entry: AppliedEntry) -> None: ...
+    def on_turn(
+        self, host: ManagerHost, events: Sequence[Event], effects: Sequence[Effect]
+    ) -> None: ...
+    def on_acknowledged(self, manager: str, updates: Sequence[api.TaskStatusUpdate]) -> None: ...
+    def on_renewal(self, node_id: str, view: View) -> None: ...
+    def on_container_start(self, disk: Containers, task_id: str) -> None: ...
+    def on_link_creation(self, router: Router, run: TaskRun) -> None: ...
+    def committed_roots(self) -> list[bytes]: ...
 
 
 class Cluster:
     """A cluster that starts with all of the scenario's managers and workers already joined."""
+
+    # Set this before the machines start, as `CheckedCluster` does.
+    observer: Observer
 
     def __init__(self, scenario: Scenario, trace: Trace) -> None:
         self.scenario = scenario
@@ -40,12 +57,7 @@ class Cluster:
         self.trace = trace
         self.network = Network(self.loop, self.streams.of("network"))
         self.network_rng = self.streams.of("streams")
-        share = _POISONED_SHARE if POISON in scenario.faults else 0.0
-        self.poison = Poison(scenario.seed, share)
         self.loads = Loads(self)
-        self.invariants = Invariants(self)
-        self.container_user = ContainerUser(self)
-        self.receiver = Receiver(self)
         self.behaviour = Behaviour()
         self.starts: dict[str, str] = {}
         # Maps the id of each backup in the target to its volumes.
@@ -106,7 +118,7 @@ class Cluster:
         addresses = [machine.address for machine in managers]
         for machine in (*managers, *workers):
             machine.known_managers = addresses
-        self.invariants.begin(Store.restore(beginning.image.pieces()))
+        self.observer.begin(Store.restore(beginning.image.pieces()))
         for raft_id, machine in zip(raft_ids, managers, strict=True):
             disk = self.new_disk(machine.name)
             disk.format(beginning)
@@ -143,7 +155,7 @@ class Cluster:
         for number, machine in enumerate((*managers[1:], *workers)):
             node = machine.as_node(machine.role, EPOCH_NS)
             node.number = number + 2  # The first manager has number 1.
-            first_zone(number, node.spec)
+            node.spec.annotations.labels[ZONE] = ZONES[number % len(ZONES)]
             transaction.changes.append(api.Change(create=api.Object(node=node)))
         for member in members[1:]:
             transaction.changes.append(api.Change(create=api.Object(member=member)))

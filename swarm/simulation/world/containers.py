@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.model.volumes import is_named_volume, writable_sources
 from swarm.simulation.violation import Violation
-from swarm.simulation.workloads.files import check_task_files
+from swarm.simulation.world.agent_checks import check_task_files
 from swarm.simulation.world.loop import Loop, Signal
 from swarm.worker.core import events
 from swarm.worker.runtime.mounts import (
@@ -237,6 +237,16 @@ class Containers:
         self._watching[task_id] = tell
         delay = max(0.001, container.first_check_at - self.loop.now)
         return delay, events.HealthReported(task_id, container.health)
+
+    def find_advisory(self) -> dict[str, Container]:
+        """Return the running containers whose health is advisory, by their task's id."""
+        return {
+            task_id: container
+            for task_id, container in self.by_task.items()
+            if self.is_running(task_id)
+            and container.run.container.health_is_advisory
+            and container.run.container.HasField("health_check")
+        }
 
     def toggle_health(self, task_id: str) -> None:
         container = self.by_task[task_id]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import random
 from collections import Counter
 from typing import TYPE_CHECKING
 
@@ -11,7 +10,6 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
-from swarm.model import settings
 from swarm.model.autoscaling import policy_of
 from swarm.model.modes import replicas_of
 from swarm.model.units import NS_PER_SECOND
@@ -22,28 +20,6 @@ if TYPE_CHECKING:
 # While faults last, a service's load alternates between its base and its peak at this interval.
 _SWING_S = 6.0
 _SILENT_SHARE = 0.1
-
-
-def draw_autoscaling(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Give the spec random autoscaling labels, or take them away. Each task should use one CPU."""
-    least = rng.choice((1, 1, 2))
-    value_by_setting = {
-        settings.AUTOSCALE_CPU: "1",
-        settings.AUTOSCALE_MIN: str(least),
-        settings.AUTOSCALE_MAX: str(rng.randint(least, 5)),
-        settings.AUTOSCALE_DOWN_AFTER: rng.choice(("0", "2s")),
-    }
-    is_on = rng.random() < 0.8
-    for setting, value in value_by_setting.items():
-        spec.annotations.labels.pop(setting.label, None)
-        if is_on:
-            spec.annotations.labels[setting.label] = value
-
-
-def limit_autoscaling(spec: api.ServiceSpec, replicas: int) -> None:
-    """Lower the limit of an autoscaled service to this many replicas."""
-    if (policy := policy_of(spec)) is not None and policy.replicas_max > replicas:
-        spec.annotations.labels[settings.AUTOSCALE_MAX.label] = str(replicas)
 
 
 class Loads:

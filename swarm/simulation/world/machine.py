@@ -21,8 +21,6 @@ from swarm.model.host_access import KINDS
 from swarm.model.messages import copy_with
 from swarm.model.roots import root_id_of, trusted_roots
 from swarm.model.runtimes import PROCESS_RUNTIME
-from swarm.simulation.workloads.overlays import MACHINE_ROUTE
-from swarm.simulation.workloads.specs import gpus_of
 from swarm.simulation.world import control
 from swarm.simulation.world.agent_host import AgentHost
 from swarm.simulation.world.containers import Containers
@@ -35,6 +33,15 @@ from swarm.worker.core import events as agent_events
 if TYPE_CHECKING:
     from swarm.simulation.world.cluster import Cluster
 
+# Every simulated machine has these addresses.
+ADDRESSES = ("192.0.2.1", "192.0.2.2")
+# All machines are in this subnet, as in many clouds. It covers the start of the address pool.
+MACHINE_ROUTE = "10.0.0.0/16"
+# Constraints refer to this node label and its values.
+ZONE = "zone"
+ZONES = ("a", "b")
+# Each node has enough GPUs for the services that remain at the end of a run.
+_GPUS = ("g0", "g1", "g2", "g3")
 _RETRY_S = 0.5
 
 
@@ -54,7 +61,7 @@ class Machine:
         # The role in the node's certificate, which can lag behind the role in the store.
         self.role: api.NodeRole.ValueType = role
         # The roots that the node trusts. The first has issued its certificate.
-        self.roots = cluster.invariants.roots.trusted
+        self.roots = cluster.observer.committed_roots()
         # A stolen machine's agent never starts again.
         self.is_stolen = False
         self.clock = clock
@@ -63,7 +70,7 @@ class Machine:
         self.whole = api.Resources(
             nano_cpus=cluster.scenario.nano_cpus,
             memory_bytes=cluster.scenario.memory_bytes,
-            generic=gpus_of(len(cluster.machines)),
+            generic=_gpus_of(len(cluster.machines)),
         )
         # The resources that the agent will detect the next time it starts.
         self.resources = self.whole
@@ -87,7 +94,7 @@ class Machine:
             cluster.starts,
             name,
             self.router,
-            cluster.invariants.volumes.on_start,
+            cluster.observer.on_container_start,
         )
         self.agent = AgentHost(cluster, self, self.containers)
         # Neither the agent nor the manager can start while the power is off.
@@ -199,7 +206,7 @@ class Machine:
         """Ask once for a certificate from the newest root. If that fails, the agent asks again."""
 
         def issue(view: View) -> list[bytes]:
-            self.cluster.invariants.roots.check_renewal(self.name, view)
+            self.cluster.observer.on_renewal(self.name, view)
             return trusted_roots(view.cluster() or api.Cluster())
 
         before = self.roots
@@ -280,3 +287,10 @@ class Machine:
         if answer.refused:
             return control.NotKnown(answer.refused)
         return _Admitted(list(host.store.members()))
+
+
+def _gpus_of(number: int) -> list[api.GenericResource]:
+    """Return a node's GPUs. Even-numbered nodes list them by name, and the others give a count."""
+    if number % 2:
+        return [api.GenericResource(kind="gpu", count=len(_GPUS))]
+    return [api.GenericResource(kind="gpu", names=_GPUS)]

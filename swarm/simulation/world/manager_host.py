@@ -97,8 +97,8 @@ class ManagerHost(Restartable):
             budget=cluster.scenario.budget,
             scale=cluster.scenario.scale,
         )
-        self.core.observer = functools.partial(cluster.invariants.on_applied, self)
-        cluster.invariants.on_start(self, hard_state)
+        self.core.observer = functools.partial(cluster.observer.on_applied, self)
+        cluster.observer.on_start(self, hard_state)
         self._introduced.clear()
         self._set_members([*self._known, *store.members()])
         cluster.note(self.name, "manager starts", f"as {self.raft_id} at {storage.last_index()}")
@@ -145,7 +145,7 @@ class ManagerHost(Restartable):
         self.disk.wipe()
 
     def _end_process(self) -> None:
-        self.cluster.invariants.on_stop(self)
+        self.cluster.observer.on_stop(self)
         self.core = None
         self.epoch += 1
         self._paused = self._turning = False
@@ -224,7 +224,7 @@ class ManagerHost(Restartable):
             raise
         except Exception as error:
             raise Violation("core does not fail", f"{self.name}: {error!r}") from error
-        cluster.invariants.on_turn(self, events, effects)
+        cluster.observer.on_turn(self, events, effects)
         for effect in effects:
             cluster.note(self.name, "  <", effect)
             self._perform_effect(effect)
@@ -436,7 +436,7 @@ class ManagerHost(Restartable):
 
     def _session_send(self, session_id: str, message: api.ManagerMessage) -> None:
         if message.acknowledged.updates:
-            self.cluster.invariants.statuses.check_acks(self.name, message.acknowledged.updates)
+            self.cluster.observer.on_acknowledged(self.name, message.acknowledged.updates)
         stream = self._sessions.get(session_id)
         if stream is not None:
             stream.to_agent(message)

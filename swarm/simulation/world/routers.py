@@ -6,16 +6,18 @@ crash can leave an update partly applied.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.model.networks import DEFAULT_DATA_PATH_PORT
-from swarm.simulation.invariants import routers as invariants
+from swarm.simulation.trace import short_id
+from swarm.simulation.violation import Violation
 from swarm.simulation.world.loop import Process, Signal, spawn
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import (
     LINK_PREFIX,
+    Element,
     Fact,
     Port,
     Route,
@@ -95,7 +97,7 @@ class Router:
 
     def create_links(self, run: TaskRun) -> None:
         """Create a starting container's network links and routes, as its runtime would."""
-        invariants.check_start(self, run)
+        self.machine.cluster.observer.on_link_creation(self, run)
         for network in run.networks:
             device = link_device(run.task_id, network.network_id)
             self.task_id_by_link[device] = run.task_id
@@ -183,7 +185,7 @@ class Router:
     def _perform_step(self, step: Step) -> None:
         for fact in step.removed:
             if isinstance(fact, Port):
-                invariants.check_link_removal(self, fact.device)
+                self._check_link_removal(fact.device)
                 self._delete_link(fact.device)
             elif self.facts_by_key.get(identify_fact(fact)) == fact:
                 del self.facts_by_key[identify_fact(fact)]
@@ -195,7 +197,36 @@ class Router:
         self._next_step.set()
         # Check the order of router changes only if the agent's view of the kernel is up to date.
         if self.damaged_at is None or self.damaged_at < self._read_at:
-            invariants.check_order(self, step)
+            self._check_order(step)
+
+    def _check_link_removal(self, device: str) -> None:
+        """Check that the agent deletes no link of a build, or of a task that it still manages.
+
+        An orphaned task is exempt, because the managers may have given its address to another task.
+        """
+        task_id, core = self.task_id_by_link.get(device, ""), self.machine.agent.core
+        task = core.tasks.get(task_id) if core is not None else None
+        is_managed = task is not None and task.status.state != api.TASK_STATE_ORPHANED
+        if is_managed or self.is_building(task_id):
+            raise Violation(
+                "a running task keeps its links", f"task {short_id(task_id)} on {self.machine.name}"
+            )
+
+    def _check_order(self, step: Step) -> None:
+        """Check that every remote load balancer backend still has a route after a router change."""
+        addresses = _find_targets(step.added)
+        unrouted = {
+            strip_prefix(fact.destination) for fact in step.removed if isinstance(fact, Route)
+        }
+        if unrouted and not step.added:
+            addresses |= unrouted & _find_targets(self.facts_by_key.values())
+        for address in sorted(addresses):
+            # Skip local tasks, because the kernel removes their routes when their containers exit.
+            needed = Route(f"{address}/32", "", ""), Element("selves", (address, address))
+            if not any(identify_fact(fact) in self.facts_by_key for fact in needed):
+                raise Violation(
+                    "connections go only to tasks with a route", f"{address} on {self.machine.name}"
+                )
 
     def _add_fact(self, fact: Fact) -> None:
         self.facts_by_key[identify_fact(fact)] = fact
@@ -224,3 +255,12 @@ class Router:
             if silent != reported:
                 reported = silent
                 self.machine.agent.submit(events.PeersSilent(silent))
+
+
+def _find_targets(found: Iterable[Fact]) -> set[str]:
+    """Return the IP addresses of the load balancer backends in the given router entries."""
+    return {
+        str(fact.value[0])
+        for fact in found
+        if isinstance(fact, Element) and fact.map in ("slots", "port_slots")
+    }

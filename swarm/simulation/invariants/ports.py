@@ -1,25 +1,11 @@
-"""Checks that containers get only allowed host access, and that published ports don't conflict."""
+"""Checks that published ports don't conflict."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from itertools import combinations
 
-from swarm import api
-from swarm.model.host_access import missing_access, needed_access
 from swarm.simulation.invariants.mirror import Mirror
-from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
-from swarm.worker.runtime.port import TaskRun
-
-
-def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
-    """Raise Violation if a container on machine `name` needs host access that isn't allowed."""
-    if missing := missing_access(needed_access(api.TaskSpec(container=run.container)), allowed):
-        raise Violation(
-            "an agent gives only the host access that it allows",
-            f"task {short_id(run.task_id)} gets {missing} on {name}",
-        )
 
 
 class PortInvariants:

@@ -1,0 +1,78 @@
+"""Checks of an agent's secrets, configs and host access that need nothing from other machines."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from swarm import api
+from swarm.manager.core.store import files_of_container
+from swarm.model.host_access import missing_access, needed_access
+from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.simulation.trace import short_id
+from swarm.simulation.violation import Violation
+from swarm.worker.core.state_machine import AgentCore
+from swarm.worker.core.task import Phase
+from swarm.worker.runtime.port import TaskFile, TaskRun
+
+# Each secret or config holds a mark and its own name, so leaked or swapped data is easy to detect.
+SECRET_MARK = b"the secret bytes of "
+CONFIG_MARK = b"the bytes of "
+_TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
+
+
+def check_given(name: str, core: AgentCore) -> None:
+    """Check that the agent has the secrets and configs of each task it is about to prepare."""
+    for life in core.tasks.values():
+        if life.phase not in _TO_PREPARE or not life.served or life.withdrawn:
+            continue
+        if life.spec is None or not is_desired_running(life.task) or is_terminal(life.task):
+            continue
+        held = {
+            api.TABLE_SECRET: core.dependencies.secrets,
+            api.TABLE_CONFIG: core.dependencies.configs,
+        }
+        for table, key in files_of_container(life.spec.task.container):
+            if key not in held[table]:
+                raise Violation(
+                    "a task has its secrets and configs before it is prepared",
+                    f"{name} lacks {key} for task {short_id(life.id)}",
+                )
+
+
+def check_held(name: str, core: AgentCore) -> None:
+    """Check that the agent holds only secrets and configs that its tasks refer to."""
+    held = [*core.dependencies.secrets, *core.dependencies.configs]
+    if not held:
+        return
+    named = {
+        key
+        for life in core.tasks.values()
+        if life.spec is not None
+        for _, key in files_of_container(life.spec.task.container)
+    }
+    for key in held:
+        if key not in named:
+            raise Violation("a node holds what its tasks need", f"{name} holds {key}")
+
+
+def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:
+    """Check that each secret and config given to a task has the right content."""
+    for file in laid:
+        mark = SECRET_MARK if file.target.startswith("/run/secrets/") else CONFIG_MARK
+        if file.data != mark + file.target.rpartition("/")[2].encode():
+            raise Violation("a task is given its own files", f"{task_id}: {file.target}")
+
+
+def check_row(node: str, kind: str, value: bytes) -> None:
+    """Check that a row written to the agent's database contains no secret data."""
+    if SECRET_MARK in value:
+        raise Violation("no secret on a worker's disk", f"{node}: a row of kind {kind}")
+
+
+def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
+    """Raise Violation if a container on machine `name` needs host access that isn't allowed."""
+    if missing := missing_access(needed_access(api.TaskSpec(container=run.container)), allowed):
+        raise Violation(
+            "an agent gives only the host access that it allows",
+            f"task {short_id(run.task_id)} gets {missing} on {name}",
+        )
