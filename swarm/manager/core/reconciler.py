@@ -33,6 +33,7 @@ from swarm.manager.core.orchestrator.services import (
 )
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.update_status import canary_changed, was_paused, was_resumed
+from swarm.manager.core.orchestrator.volume_recorder import Recorder
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
@@ -45,7 +46,6 @@ from swarm.manager.core.store.kinds import Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.transfers.agenda import Agenda
 from swarm.manager.core.volumes.holds import hold_on
-from swarm.manager.core.volumes.recorder import Recorder
 from swarm.manager.core.volumes.records import find_abandoned
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from swarm import api
+from swarm.manager.core.orchestrator import volume_recorder
 from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.store import Draft
 from swarm.manager.core.validate import volumes
-from swarm.manager.core.volumes import recorder, records, writers
+from swarm.manager.core.volumes import records, writers
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.patching import Real, mutant, stub
@@ -31,7 +32,7 @@ def _any_volume_will_do(real: Real, *_: object) -> bool:
     return True
 
 
-@mutant(recorder._record_status)
+@mutant(volume_recorder._record_status)
 def ended_writer_forgotten(real: Real, draft: Draft, task: api.Task) -> None:
     """Plant a bug that takes every ended task for one that never started."""
     ended = copy_with(task)
@@ -46,7 +47,7 @@ stub("templated-volume-pruned", volumes._has_parts, returns=False)
 stub("volumes-ignored", volume_affinity.affinity_of, returns=None)
 
 # This planted bug doesn't record the volumes that only a task's agent knows.
-stub("anonymous-volume-unrecorded", recorder._record_unnamed, returns=None)
+stub("anonymous-volume-unrecorded", volume_recorder._record_unnamed, returns=None)
 
 # This planted bug loses a volume when its service comes back under another name.
 stub("renamed-service-starts-empty", volume_affinity._Search._locate_foreign, returns=None)
