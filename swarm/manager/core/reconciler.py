@@ -19,6 +19,7 @@ from swarm.manager.core.membership.roles import Membership, ProposeConfChange, T
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.autoscale import Autoscaler, TasksByService
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller, Stage
 from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
@@ -38,11 +39,11 @@ from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
 from swarm.manager.core.reverse_index import ReverseIndex
-from swarm.manager.core.root_rotation import end_rotation
+from swarm.manager.core.root_rotation import RootRotation
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
-from swarm.manager.core.store.kinds import Row
+from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.transfers.agenda import Agenda
 from swarm.manager.core.volumes.holds import hold_on
@@ -115,7 +116,6 @@ class Reconciler:
         *,
         autopilot: bool = True,
     ) -> None:
-        self._autopilot = autopilot
         self._ids = ids
         self._raft_status = raft_status
         self._budget = budget or Budget()
@@ -126,12 +126,24 @@ class Reconciler:
         self._work_queue = WorkQueue()
         self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()
-        self._schedules = Schedules(is_enabled=autopilot)
-        self._rebalancer = Rebalancer()
         self.autoscaler = Autoscaler()
-        self._image_placement = ImagePlacement(self._quarantine)
-        self._recorder = Recorder(self._quarantine)
-        self._transfers = Agenda()
+        # The controllers of a stage run in this order.
+        self._controllers: dict[Controller, Stage] = {
+            ImagePlacement(self._quarantine): Stage.BEFORE_ORCHESTRATORS,
+            # A task's data must be on record before the task is replaced.
+            Recorder(self._budget.changes): Stage.BEFORE_ORCHESTRATORS,
+        }
+        if autopilot:
+            self._controllers |= {
+                # The orchestrators must see a new run or count only once it is committed.
+                Schedules(): Stage.AFTER_ORCHESTRATORS,
+                self.autoscaler: Stage.AFTER_ORCHESTRATORS,
+                # It moves tasks only if the steps before it had nothing to do.
+                Rebalancer(): Stage.AFTER_ORCHESTRATORS,
+                # The scheduler must see a transfer's hold end only once that is committed.
+                Agenda(): Stage.AFTER_SCHEDULER,
+                RootRotation(): Stage.AFTER_SCHEDULER,
+            }
         self._isolation = Isolation(
             self._quarantine, self._work_queue, self._scheduler, self._rollouts, self._drains
         )
@@ -163,9 +175,8 @@ class Reconciler:
         during the first calls to `handle`.
         """
         self.liveness.start(view, now)
-        self._image_placement.start(view)
-        self._recorder.start(view)
-        self._transfers.start(view)
+        for controller in self._controllers:
+            controller.start(view)
         self._members_at = float("-inf")
         self._loading = self._load_rows(view, now)
         self._load_batch()
@@ -180,11 +191,11 @@ class Reconciler:
     def _load_rows(self, view: View, now: float) -> Iterator[None]:
         """Load the nodes, the services and then the tasks. Yield after each of them."""
         for node in _current_rows(view, api.Node):
-            self._start_node(node, view, now)
+            self._load_node(node, view, now)
             yield
         for service in _current_rows(view, api.Service):
             with self._quarantine.guard(api.TABLE_SERVICE, service.id):
-                self._start_service(service, view)
+                self._load_service(service, view, now)
             yield
         self._work_queue.add_dirty(view)
         for service_id in self._dependents.values_by_id:
@@ -194,25 +205,26 @@ class Reconciler:
         self._prune.update(dict.fromkeys(view.services_to_prune()))
         for task in _current_rows(view, api.Task):
             with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
-                self._load_task(task, view)
+                self._load_task(task, view, now)
             yield
         for info in self._scheduler.nodes:
             with self._quarantine.guard(api.TABLE_NODE, info.node.id):
                 if info.is_overcommitted or info.is_blocked:
                     self._queue_node_slots(info.node.id, view)
 
-    def _start_node(self, node: api.Node, view: View, now: float) -> None:
+    def _load_node(self, node: api.Node, view: View, now: float) -> None:
         self._membership.node_changed(node.id, node)
         with self._quarantine.guard(api.TABLE_NODE, node.id):
             self._scheduler.nodes.put_node(node, (), view)
             self._orphans.track_node(node)
-            self._rebalancer.track_node(node, now)
+            for controller in self._controllers:
+                controller.load_row(node, view, now)
             self._quarantine.retry_marked(node)
 
-    def _start_service(self, service: api.Service, view: View) -> None:
+    def _load_service(self, service: api.Service, view: View, now: float) -> None:
         self._index_service(service.id, view)
-        self._schedules.track_service(service.id, view)
-        self._rebalancer.track_service(service.id, view)
+        for controller in self._controllers:
+            controller.load_row(service, view, now)
         if service.HasField("pending"):
             self._scheduler.reason_changed(service.id)
         spec = view.spec(service.id, service.revision)
@@ -298,10 +310,13 @@ class Reconciler:
             return output
         if view.cluster() is None:
             return output  # The cluster hasn't been initialized yet.
+        ctx = PassContext(
+            Draft(view), self._scheduler, self._work_queue, self._ids, now, now_ns, self._quarantine
+        )
         if not self._in_flight:
-            self._run_pass(view, now, now_ns, output)
+            self._run_pass(ctx, output)
         output.failures += self._isolation.isolate_failed(Draft(view), now_ns)
-        output.next_wakeup = self._next_wakeup(view, now, now_ns)
+        output.next_wakeup = self._next_wakeup(ctx)
         return output
 
     def _detect_clock_step(self, now: float, now_ns: int) -> None:
@@ -315,8 +330,8 @@ class Reconciler:
             if abs(by_ns) > CLOCK_STEP_NS:
                 self._work_queue.shift_timers(by_ns)
                 self._rollouts.shift_timers(by_ns)
-                self._schedules.recheck_all()
-                self._transfers.recheck_all()
+                for controller in self._controllers:
+                    controller.clock_stepped()
         self._clock_ahead_ns = ahead_ns
 
     def _ingest_change(self, change: StoreChange, view: View, now: float) -> None:
@@ -325,8 +340,9 @@ class Reconciler:
         is_lifted = self._quarantine.lift_if_changed(change)
         with self._quarantine.guard(*subject) as attempt:
             self.liveness.apply_changes((change,), view, now)
+            for controller in self._controllers:
+                controller.ingest_change(change, view, now)
             self._dispatch_change(change, view)
-            self._rebalancer.ingest_change(change, view, now)
             if is_lifted and isinstance(row, api.Service):
                 self._isolation.release_service(row.id, view)
             elif isinstance(row, api.Node) and (is_lifted or change.new is None):
@@ -343,10 +359,6 @@ class Reconciler:
 
     def _dispatch_change(self, change: StoreChange, view: View) -> None:
         old, row, removed = change.old, change.row, change.new is None
-        self._image_placement.ingest_change(change, view)
-        self._recorder.ingest_change(change)
-        self._schedules.ingest_change(change, view)
-        self._transfers.ingest_change(change, view)
         self._scheduler.watch_addresses(change)
         if isinstance(row, api.Task) and removed:
             self._task_removed(row, view)
@@ -477,7 +489,6 @@ class Reconciler:
                     self._work_queue.add_slot(key)
 
     def _index_service(self, service_id: str, view: View) -> None:
-        self.autoscaler.track_service(service_id, view)
         service = view.service(service_id)
         spec = view.spec(service_id, service.revision) if service is not None else None
         if service is not None and spec is not None and service.held:
@@ -499,10 +510,10 @@ class Reconciler:
         for service_id in self._global_services:
             self._work_queue.add_slot(slot_on(service_id, node_id))
 
-    def _load_task(self, task: api.Task, view: View) -> None:
+    def _load_task(self, task: api.Task, view: View, now: float) -> None:
         self._scheduler.task_changed(task, view)
-        self._recorder.load_task(task)
-        self._rebalancer.track_task(task, view)
+        for controller in self._controllers:
+            controller.load_row(task, view, now)
         if is_terminal(task):
             self._scheduler.nodes.record_failure(task)
         elif task.node_id:
@@ -512,70 +523,50 @@ class Reconciler:
             if not is_kept or find_abandoned(view, task) or hold_on(view, task):
                 self._work_queue.add_slot(slot_key(task))
 
-    def _requeue_row(self, row: StoreObject, view: View) -> None:
-        if isinstance(row, api.Task):
-            stored = view.task(row.id)
+    def _requeue_row(self, written: StoreObject, view: View) -> None:
+        stored = view.get(type(written), written.id)
+        row = stored or written
+        for controller in self._controllers:
+            controller.retry_row(row, view)
+        if isinstance(row, api.Task) and isinstance(written, api.Task):
             self._work_queue.cancel_wait(row.id)
-            self._scheduler.task_removed(row)
+            self._scheduler.task_removed(written)
             if stored is not None:
-                self._scheduler.task_changed(stored, view)
-            key = slot_key(stored if stored is not None else row)
+                self._scheduler.task_changed(row, view)
+            key = slot_key(row)
             self._work_queue.add_slot(key)
             if key in self._tried:
                 self._work_queue.add_intents(key.service_id, {key: self._tried[key]})
-            return
-        if isinstance(row, api.Node):
+        elif isinstance(row, api.Node):
             self._scheduler.node_changed(row.id, view)
             self._queue_node_slots(row.id, view)
             self._members_at = float("-inf")
         elif isinstance(row, api.Service):
             self._scheduler.reason_changed(row.id)
-            self._schedules.track_service(row.id, view)
             self._work_queue.add_service(row.id)
-        elif isinstance(row, api.Image):
-            self._image_placement.requeue_image(row.id)
-        elif isinstance(row, api.VolumeRecord):
-            self._recorder.retry_record(view.get(api.VolumeRecord, row.id) or row, view)
-            return
-        elif isinstance(row, api.Transfer):
-            self._transfers.track_transfer(view.get(api.Transfer, row.id) or row, view)
-            return
         elif isinstance(row, api.Release):
-            self._queue_released(view.get(api.Release, row.id) or row)
-            return
+            self._queue_released(row)
         elif isinstance(row, api.ServiceRevision):
             self._prune[row.service_id] = None
-            return
-        else:
-            assert isinstance(row, api.Cluster), "the reconciler writes no other rows"
-            return  # Every pass tries to end a rotation.
-        self._quarantine.check_mark(row)
+        if isinstance(row, api.Node | api.Service | api.Image):
+            self._quarantine.check_mark(row)
 
-    def _run_pass(self, view: View, now: float, now_ns: int, output: ReconcilerOutput) -> None:
-        draft = Draft(view)
-        ctx = PassContext(
-            draft, self._scheduler, self._work_queue, self._ids, now_ns, self._quarantine
-        )
-        self._write_nodes(ctx, now, output)
-        self._decide_members(ctx, now, output)
-        self._image_placement.place_images(draft)
-        self._recorder.write_records(draft, self._budget.changes)
+    def _run_pass(self, ctx: PassContext, output: ReconcilerOutput) -> None:
+        draft, view, now_ns = ctx.draft, ctx.draft.base, ctx.now_ns
+        self._write_nodes(ctx, output)
+        self._decide_members(ctx, output)
+        self._run_controllers(ctx, Stage.BEFORE_ORCHESTRATORS)
         for node_id in self._orphans.pop_due(now_ns):
             self._queue_node_slots(node_id, view)
         self._work_queue.fire_timers(now_ns)
         self._release_dependents(ctx)
         self._run_orchestrators(ctx)
-        self._schedules.advance_jobs(ctx)
-        if self._autopilot:
-            self.autoscaler.scale_services(ctx, now)
-            output.to_measure = self.autoscaler.pop_due_tasks(view, now)
-            self._rebalancer.start_moves(ctx, now)
+        self._run_controllers(ctx, Stage.AFTER_ORCHESTRATORS)
+        output.to_measure = self.autoscaler.pop_due_tasks(view, ctx.now)
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._scheduler.run(draft, now_ns, self._budget.changes)
         self._scheduler.write_reasons(draft)
-        if self._autopilot:
-            self._transfers.decide(ctx)
-            end_rotation(view, draft)
+        self._run_controllers(ctx, Stage.AFTER_SCHEDULER)
         for service_id in self._prune:
             with ctx.guard_service(service_id):
                 prune_releases(ctx, service_id)
@@ -586,9 +577,14 @@ class Reconciler:
         output.proposals = draft.split(max_changes=self._budget.entry_changes)
         self._in_flight = len(output.proposals)
 
-    def _write_nodes(self, ctx: PassContext, now: float, output: ReconcilerOutput) -> None:
+    def _run_controllers(self, ctx: PassContext, stage: Stage) -> None:
+        for controller, its_stage in self._controllers.items():
+            if its_stage is stage:
+                controller.run_pass(ctx)
+
+    def _write_nodes(self, ctx: PassContext, output: ReconcilerOutput) -> None:
         """Stage the changes to the nodes' states and descriptions for the next proposal."""
-        report = self.liveness.due_transitions(now)
+        report = self.liveness.due_transitions(ctx.now)
         output.notices += report.notices
         written, failed = self._node_rows.write_rows(ctx.draft, report.transitions, ctx.now_ns)
         for node_id in failed:
@@ -598,10 +594,10 @@ class Reconciler:
                 self._scheduler.node_changed(node_id, ctx.draft)
                 self._queue_node_slots(node_id, ctx.draft)
 
-    def _decide_members(self, ctx: PassContext, now: float, output: ReconcilerOutput) -> None:
-        if self._members_at is None or now < self._members_at:
+    def _decide_members(self, ctx: PassContext, output: ReconcilerOutput) -> None:
+        if self._members_at is None or ctx.now < self._members_at:
             return
-        decision = self._membership.decide(ctx.draft, self._raft_status(), now, ctx.now_ns)
+        decision = self._membership.decide(ctx.draft, self._raft_status(), ctx.now, ctx.now_ns)
         self._members_at = decision.again_at
         output.membership = decision.raft
         output.notices += decision.notices
@@ -649,24 +645,19 @@ class Reconciler:
             if not self._work_queue.has_work:
                 return
 
-    def _next_wakeup(self, view: View, now: float, now_ns: int) -> float | None:
+    def _next_wakeup(self, ctx: PassContext) -> float | None:
         """Return when the reconciler should run next, or None if it has to wait for an event."""
         if self._in_flight:
             return None
-        news = self.liveness.has_news or self._node_rows.has_news or self._rollouts.has_work
-        news = news or self._image_placement.has_work or self._drains.has_work
-        news = news or self._quarantine.has_unwritten or self._recorder.has_work
-        news = news or self._schedules.has_work or (self._autopilot and self._transfers.has_work)
-        if news or self._work_queue.has_work or self._scheduler.has_work:
-            return now
-        timers = (self._work_queue, self._rollouts, self._orphans, self._schedules, self._transfers)
-        at_ns = [at for timer in timers if (at := timer.next_timer_ns()) is not None]
-        times = [now + (at - now_ns) / 1e9 for at in at_ns]
-        times += [at for at in (self.liveness.next_deadline(), self._members_at) if at is not None]
-        if self._autopilot:
-            move_at = self._rebalancer.next_wakeup(view, len(self._scheduler.nodes), now)
-            times += [at for at in (move_at, self.autoscaler.next_wakeup(now)) if at is not None]
-        return max(now, min(times)) if times else None
+        news = self.liveness.has_news or self._node_rows.has_news or self._quarantine.has_unwritten
+        queues = (self._work_queue, self._rollouts, self._drains, self._scheduler)
+        if news or any(queue.has_work for queue in queues):
+            return ctx.now
+        timers = (self._work_queue, self._rollouts, self._orphans)
+        times = [self.liveness.next_deadline(), self._members_at]
+        times += [ctx.to_monotonic(timer.next_timer_ns()) for timer in timers]
+        times += [controller.next_wakeup(ctx) for controller in self._controllers]
+        return min((max(ctx.now, at) for at in times if at is not None), default=None)
 
 
 def _current_rows(view: View, row_type: type[Row]) -> Iterator[Row]:
@@ -680,15 +671,7 @@ def _touched_rows(transaction: api.Transaction) -> Iterator[StoreObject]:
         table, key = change.delete.table, change.delete.id
         if change.HasField("create") or change.HasField("replace"):
             yield unwrap(change.create if change.HasField("create") else change.replace)[1]
-        elif table == api.TABLE_TASK:
-            yield api.Task(id=key)
-        elif table == api.TABLE_SERVICE:
-            yield api.Service(id=key)
-        elif table == api.TABLE_VOLUME_RECORD:
-            yield api.VolumeRecord(id=key)
-        elif table == api.TABLE_TRANSFER:
-            yield api.Transfer(id=key)
-        elif table == api.TABLE_RELEASE:
-            yield api.Release(id=key)
         elif table == api.TABLE_SERVICE_REVISION:
             yield api.ServiceRevision(id=key, service_id=key.rpartition(".")[0])
+        elif change.HasField("delete"):
+            yield KIND_BY_TABLE[table].row_type(id=key)

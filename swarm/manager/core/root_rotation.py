@@ -9,9 +9,16 @@
 from collections.abc import Iterator
 
 from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, View
 from swarm.model import roots
 from swarm.model.messages import copy_with
+
+
+class RootRotation(Controller):
+    def run_pass(self, ctx: PassContext) -> None:
+        end_rotation(ctx.draft.base, ctx.draft)
 
 
 def end_rotation(view: View, draft: Draft) -> None:

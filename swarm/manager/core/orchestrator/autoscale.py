@@ -14,8 +14,9 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.scheduler import needs_node
-from swarm.manager.core.store import View
+from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.model.autoscaling import Policy, policy_of
 from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
@@ -104,7 +105,7 @@ def _count_for(nano_cpus: int, policy: Policy, count: int) -> int:
     return count if abs(needed - count) <= _TOLERANCE * count else math.ceil(needed)
 
 
-class Autoscaler:
+class Autoscaler(Controller):
     """Asks for samples of the autoscaled services' tasks, and scales the services."""
 
     def __init__(self) -> None:
@@ -113,7 +114,14 @@ class Autoscaler:
         self._samples: dict[str, dict[str, api.TaskUsage]] = {}
         self._due_at = math.inf
 
-    def track_service(self, service_id: str, view: View) -> None:
+    def load_row(self, row: StoreObject, view: View, _now: float) -> None:
+        if isinstance(row, api.Service):
+            self._track_service(row.id, view)
+
+    def ingest_change(self, change: StoreChange, view: View, now: float) -> None:
+        self.load_row(change.row, view, now)
+
+    def _track_service(self, service_id: str, view: View) -> None:
         service = view.service(service_id)
         spec = view.spec(service_id, service.revision) if service is not None else None
         policy = policy_of(spec) if spec is not None else None
@@ -123,10 +131,9 @@ class Autoscaler:
             self._trackers[service_id] = _Tracker(policy)
             self._due_at = 0.0
 
-    def next_wakeup(self, now: float) -> float | None:
-        """Return the monotonic time at which there is something to do."""
+    def next_wakeup(self, ctx: PassContext) -> float | None:
         if self._samples:
-            return now
+            return ctx.now
         return self._due_at if self._trackers else None
 
     def pop_due_tasks(self, view: View, now: float) -> TasksByService:
@@ -149,7 +156,7 @@ class Autoscaler:
             found = (usage_by_place.get((task.id, task.node_id)) for task in tasks)
             self._samples[service_id] = {usage.task_id: usage for usage in found if usage}
 
-    def scale_services(self, ctx: PassContext, now: float) -> None:
+    def run_pass(self, ctx: PassContext) -> None:
         """Decide about each service that has a new sample."""
         samples, self._samples = self._samples, {}
         for service_id, usages in samples.items():
@@ -159,20 +166,16 @@ class Autoscaler:
                 continue
             if not ctx.quarantine.contains(api.TABLE_SERVICE, service_id):
                 with ctx.guard_service(service_id):
-                    _scale_service(ctx, service, tracker, usages, now)
+                    _scale_service(ctx, service, tracker, usages)
 
 
 def _scale_service(
-    ctx: PassContext,
-    service: api.Service,
-    tracker: _Tracker,
-    usages: Mapping[str, api.TaskUsage],
-    now: float,
+    ctx: PassContext, service: api.Service, tracker: _Tracker, usages: Mapping[str, api.TaskUsage]
 ) -> None:
     view, policy = ctx.draft, tracker.policy
     count = replicas_of(service, view.spec(service.id, service.revision) or api.ServiceSpec())
     load = tracker.measure_load(view.running_tasks(service.id), usages, count, ctx.now_ns)
-    higher, lower = tracker.scale_up(load, count), tracker.scale_down(load, count, now)
+    higher, lower = tracker.scale_up(load, count), tracker.scale_down(load, count, ctx.now)
     if higher > count:
         # More tasks wouldn't help while the present ones find no node.
         is_stuck = any(map(needs_node, view.tasks_of_service(service.id)))

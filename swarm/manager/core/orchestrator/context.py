@@ -19,6 +19,7 @@ from swarm.model.modes import is_job
 from swarm.model.restart import FailureStreak, backoff_ns
 from swarm.model.settings import RESTART_MAX_DELAY
 from swarm.model.tasks import SlotKey
+from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_withheld, last_started, writes_data
 
 PENDING_MESSAGE = "pending task scheduling"
@@ -44,6 +45,8 @@ class PassContext:
     scheduler: Scheduler
     work_queue: WorkQueue
     ids: Ids
+    # The monotonic time in seconds, and the Unix time.
+    now: float
     now_ns: int
     quarantine: Quarantine
     # The number of changes made so far, used to keep each reconciler run short.
@@ -54,6 +57,10 @@ class PassContext:
     _placement_only: dict[tuple[str, int, int], bool] = field(
         default_factory=dict[tuple[str, int, int], bool]
     )
+
+    def to_monotonic(self, at_ns: int | None) -> float | None:
+        """Convert a timer's Unix time, if it has one."""
+        return None if at_ns is None else self.now + (at_ns - self.now_ns) / NS_PER_SECOND
 
     def guard_service(self, service_id: str) -> Guard:
         """Return a context manager that quarantines the service on an exception."""

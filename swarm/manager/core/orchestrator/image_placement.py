@@ -11,8 +11,10 @@ from collections.abc import Mapping
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.quarantine import Quarantine
-from swarm.manager.core.store import Draft, StoreChange, View
+from swarm.manager.core.store import Draft, StoreChange, StoreObject, View
 from swarm.manager.core.store.kinds import by_held_image
 from swarm.model.conditions import is_blocked
 from swarm.model.messages import copy_with
@@ -22,25 +24,24 @@ COPIES = 2
 _CANDIDATES_MAX = 200
 
 
-class ImagePlacement:
+class ImagePlacement(Controller):
     """Assigns image replicas to nodes, revisiting only the images affected by a change."""
 
-    def __init__(self, quarantine: Quarantine | None = None) -> None:
-        self._quarantine = quarantine or Quarantine()
+    def __init__(self, quarantine: Quarantine) -> None:
+        self._quarantine = quarantine
         self._dirty: dict[str, None] = {}
         # The ids of images with too few replicas, because the cluster has too few nodes.
         self._under_replicated: dict[str, None] = {}
 
-    @property
-    def has_work(self) -> bool:
-        return bool(self._dirty)
+    def next_wakeup(self, ctx: PassContext) -> float | None:
+        return ctx.now if self._dirty else None
 
     def start(self, view: View) -> None:
         self._dirty = {image.id: None for image in view.images()}
         for image in view.images():
             self._quarantine.retry_marked(image)
 
-    def ingest_change(self, change: StoreChange, view: View) -> None:
+    def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
         row = change.row
         if isinstance(row, api.Image):
             self._under_replicated.pop(row.id, None)
@@ -49,15 +50,15 @@ class ImagePlacement:
             self._dirty.update(dict.fromkeys(view.images_kept_by(row.id)))
             self._dirty.update(self._under_replicated)
 
-    def requeue_image(self, image_id: str) -> None:
-        """Choose nodes for an image again, because the previous choice failed to commit."""
-        self._dirty[image_id] = None
+    def retry_row(self, row: StoreObject, _view: View) -> None:
+        if isinstance(row, api.Image):
+            self._dirty[row.id] = None
 
-    def place_images(self, draft: Draft) -> None:
+    def run_pass(self, ctx: PassContext) -> None:
         for image_id in self._dirty:
             if not self._quarantine.contains(api.TABLE_IMAGE, image_id):
                 with self._quarantine.guard(api.TABLE_IMAGE, image_id):
-                    self._place_image(draft, image_id)
+                    self._place_image(ctx.draft, image_id)
         self._dirty.clear()
 
     def _place_image(self, draft: Draft, image_id: str) -> None:

@@ -14,10 +14,11 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.orchestrator import drain
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.demand import Demand, spread_value
 from swarm.manager.core.scheduler.filters import has_room, is_eligible
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
-from swarm.manager.core.store import StoreChange, View, precondition
+from swarm.manager.core.store import StoreChange, StoreObject, View, precondition
 from swarm.model import restart
 from swarm.model.conditions import find_condition, is_blocked
 from swarm.model.containers import is_container
@@ -189,7 +190,7 @@ def takes_tasks(node: api.Node) -> bool:
     return is_available(node) and not is_blocked(node) and not is_avoided
 
 
-class Rebalancer:
+class Rebalancer(Controller):
     """Decides when to look for moves, and starts them.
 
     It stores nothing but the moves' tasks. A new leader lets all nodes wait again, and then looks
@@ -210,32 +211,40 @@ class Rebalancer:
         self._busy_since: OrderedDict[str, float] = OrderedDict()
         self._new_task_by_service: dict[str, str] = {}
 
+    def load_row(self, row: StoreObject, view: View, now: float) -> None:
+        if isinstance(row, api.Node):
+            self._track_node(row, now)
+        elif isinstance(row, api.Service):
+            self._track_service(row.id, view)
+        elif isinstance(row, api.Task):
+            self._track_task(row, view)
+
     def ingest_change(self, change: StoreChange, view: View, now: float) -> None:
         match change.row:
             case api.Node() as node:
-                self.track_node(node if change.new is not None else api.Node(id=node.id), now)
+                self._track_node(node if change.new is not None else api.Node(id=node.id), now)
             case api.Service() as service:
                 self._fully_spread_ids.discard(service.id)
                 before = self._choice_by_service.get(service.id)
-                self.track_service(service.id, view)
+                self._track_service(service.id, view)
                 after = self._choice_by_service.get(service.id)
                 if change.old is not None and after not in (None, before):
                     self._queue[service.id] = None
             case api.Task() as task:
                 self._fully_spread_ids.discard(task.service_id)
                 if change.old is None:
-                    self.track_task(task, view)
+                    self._track_task(task, view)
             case _:
                 pass
 
-    def track_node(self, node: api.Node, now: float) -> None:
+    def _track_node(self, node: api.Node, now: float) -> None:
         if not takes_tasks(node):
             self._ready_since.pop(node.id, None)
             self._ready_ids.discard(node.id)
         elif node.id not in self._ready_ids:
             self._ready_since.setdefault(node.id, now)
 
-    def track_service(self, service_id: str, view: View) -> None:
+    def _track_service(self, service_id: str, view: View) -> None:
         service = view.service(service_id)
         spec = view.spec(service_id, service.revision) if service is not None else None
         if service is None or spec is None or why_pinned(service, spec):
@@ -243,33 +252,32 @@ class Rebalancer:
         else:
             self._choice_by_service[service_id] = REBALANCE.value_in(spec)
 
-    def track_task(self, task: api.Task, view: View) -> None:
+    def _track_task(self, task: api.Task, view: View) -> None:
         """Remember a committed task if it is the new task of a move that hasn't ended."""
         if task.rebalances and is_desired_running(task) and _is_wanted(view.task(task.replaces)):
             self._new_task_by_service[task.service_id] = task.id
             self._queue.pop(task.service_id, None)
 
-    def next_wakeup(self, view: View, node_count: int, now: float) -> float | None:
-        """Return the monotonic time at which `start_moves` has something to do."""
-        after_s = rebalance_after_ns(view) / NS_PER_SECOND
+    def next_wakeup(self, ctx: PassContext) -> float | None:
+        after_s = rebalance_after_ns(ctx.draft) / NS_PER_SECOND
         if not after_s or not self._choice_by_service:
             return None
-        if self._queue and self._free_moves(node_count) > 0:
-            return now
+        if self._queue and self._free_moves(len(ctx.scheduler.nodes)) > 0:
+            return ctx.now
         timers = (self._ready_since, self._busy_since)
         return min((next(iter(t.values())) + after_s for t in timers if t), default=None)
 
-    def start_moves(self, ctx: PassContext, now: float) -> None:
+    def run_pass(self, ctx: PassContext) -> None:
         """Look at the next services that may gain from a move, and start their moves."""
         after_s = rebalance_after_ns(ctx.draft) / NS_PER_SECOND
         if not after_s:
             return
         self._collect_ended_moves(ctx)
-        if ready_ids := _pop_older(self._ready_since, after_s, now):
+        if ready_ids := _pop_older(self._ready_since, after_s, ctx.now):
             self._ready_ids.update(ready_ids)
             others = (key for key in self._choice_by_service if key not in self._fully_spread_ids)
             self._queue.update(dict.fromkeys(others))
-        self._queue.update(dict.fromkeys(_pop_older(self._busy_since, after_s, now)))
+        self._queue.update(dict.fromkeys(_pop_older(self._busy_since, after_s, ctx.now)))
         if ctx.changes or ctx.work_queue.has_work:
             return  # The tasks that this work adds or removes may make a move needless.
         node_count = len(ctx.scheduler.nodes)
@@ -279,7 +287,7 @@ class Rebalancer:
                 return
             service_id, _ = self._queue.popitem(last=False)
             with ctx.guard_service(service_id):
-                if self._start_move(ctx, service_id, now):
+                if self._start_move(ctx, service_id):
                     # The service stays queued until the move is committed.
                     self._queue[service_id] = None
                     free -= 1
@@ -299,7 +307,7 @@ class Rebalancer:
                 del self._new_task_by_service[service_id]
                 self._queue[service_id] = None
 
-    def _start_move(self, ctx: PassContext, service_id: str, now: float) -> bool:
+    def _start_move(self, ctx: PassContext, service_id: str) -> bool:
         view = ctx.draft
         service = view.service(service_id)
         spec = view.spec(service_id, service.revision) if service is not None else None
@@ -315,7 +323,7 @@ class Rebalancer:
                 self._fully_spread_ids.add(service_id)
             return False
         if why_busy(view, service, spec, ctx.now_ns):
-            self._busy_since.setdefault(service_id, now)
+            self._busy_since.setdefault(service_id, ctx.now)
             return False
         tasks = view.running_tasks(service_id)
         old = next((task for task in tasks if task.node_id == move.source_id), None)

@@ -12,7 +12,8 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core.orchestrator import runs
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.store import StoreChange, View
+from swarm.manager.core.orchestrator.controller import Controller
+from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.model.cron import latest_time_ns, next_time_ns
 from swarm.model.messages import copy_with
 from swarm.model.schedules import has_times, is_run_active, is_scheduled
@@ -28,30 +29,35 @@ _CLOCK_AHEAD_MAX_NS = 24 * 3600 * NS_PER_SECOND
 _JOBS_PER_PASS = 20
 
 
-class Schedules:
+class Schedules(Controller):
     """Tracks which scheduled jobs need a decision. Its timers follow the wall clock."""
 
-    def __init__(self, *, is_enabled: bool) -> None:
-        self._is_enabled = is_enabled
+    def __init__(self) -> None:
         self._dirty: dict[str, None] = {}
         # Maps every scheduled job to the time of its timer, or to 0 if it has none.
         self._next_ns_by_service: dict[str, int] = {}
         # A heap. It may also hold times that no longer apply.
         self._timers: list[tuple[int, str]] = []
 
-    def track_service(self, service_id: str, view: View) -> None:
-        """Note that a service was changed or removed, or that a write of its row has failed."""
+    def _track_service(self, service_id: str, view: View) -> None:
         service = view.service(service_id)
-        if not self._is_enabled or service is None or not is_scheduled(service):
+        if service is None or not is_scheduled(service):
             self._next_ns_by_service.pop(service_id, None)
             return
         self._next_ns_by_service.setdefault(service_id, 0)
         self._dirty[service_id] = None
 
-    def ingest_change(self, change: StoreChange, view: View) -> None:
+    def load_row(self, row: StoreObject, view: View, _now: float) -> None:
+        self.retry_row(row, view)
+
+    def retry_row(self, row: StoreObject, view: View) -> None:
+        if isinstance(row, api.Service):
+            self._track_service(row.id, view)
+
+    def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
         row = change.row
         if isinstance(row, api.Service):
-            self.track_service(row.id, view)
+            self._track_service(row.id, view)
         elif (
             isinstance(row, api.Task)
             and row.service_id in self._next_ns_by_service
@@ -59,19 +65,17 @@ class Schedules:
         ):
             self._dirty[row.service_id] = None
 
-    def recheck_all(self) -> None:
-        """Look at every job again, because the wall clock has jumped."""
+    def clock_stepped(self) -> None:
         self._dirty |= dict.fromkeys(self._next_ns_by_service)
 
-    @property
-    def has_work(self) -> bool:
-        return bool(self._dirty)
+    def next_wakeup(self, ctx: PassContext) -> float | None:
+        return (
+            ctx.now
+            if self._dirty
+            else ctx.to_monotonic(self._timers[0][0] if self._timers else None)
+        )
 
-    def next_timer_ns(self) -> int | None:
-        return self._timers[0][0] if self._timers else None
-
-    def advance_jobs(self, ctx: PassContext) -> None:
-        """End and begin runs. Call this after the orchestrators, which must not see a new run."""
+    def run_pass(self, ctx: PassContext) -> None:
         while self._timers and self._timers[0][0] <= ctx.now_ns:
             at_ns, service_id = heapq.heappop(self._timers)
             if self._next_ns_by_service.get(service_id) == at_ns:

@@ -10,8 +10,9 @@ import hashlib
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.quarantine import Quarantine
-from swarm.manager.core.store import Draft, StoreChange, View, is_down
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller
+from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.kinds import by_key_digest, by_owner
 from swarm.manager.core.volumes import records
 from swarm.model.autoscaling import most_replicas
@@ -21,11 +22,11 @@ from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
 from swarm.model.volumes import is_anonymous_name, writable_sources
 
 
-class Recorder:
+class Recorder(Controller):
     """Collects the changes that affect records, and writes the records before tasks are placed."""
 
-    def __init__(self, quarantine: Quarantine) -> None:
-        self._quarantine = quarantine
+    def __init__(self, deletions_max: int) -> None:
+        self._deletions_max = deletions_max
         # Whole tasks are kept, because a task may be deleted before the next pass.
         self._task_by_id: dict[str, api.Task] = {}
         self._joined_node_ids: dict[str, None] = {}
@@ -33,23 +34,26 @@ class Recorder:
         # These services may now have a single replica, whose folders aren't recorded yet.
         self._changed_service_ids: dict[str, None] = {}
 
-    @property
-    def has_work(self) -> bool:
+    def next_wakeup(self, ctx: PassContext) -> float | None:
         services = self._removed_service_ids or self._changed_service_ids
-        return bool(self._task_by_id or self._joined_node_ids or services)
+        return ctx.now if self._task_by_id or self._joined_node_ids or services else None
 
     def start(self, view: View) -> None:
-        """Queue the work that the previous leader may have left. Tasks follow with `load_task`."""
-        self._joined_node_ids = {node.id: None for node in view.nodes() if _has_former_key(node)}
         for record in view.rows(api.VolumeRecord):
             self._queue_if_ownerless(record, view)
 
-    def load_task(self, task: api.Task) -> None:
+    def load_row(self, row: StoreObject, _view: View, _now: float) -> None:
+        if isinstance(row, api.Task):
+            self._queue_task(row)
+        elif isinstance(row, api.Node) and _has_former_key(row):
+            self._joined_node_ids[row.id] = None
+
+    def _queue_task(self, task: api.Task) -> None:
         """Queue a stored task, unless it is history. Its volumes may have been removed since."""
         if data_of(task) and (is_desired_running(task) or not is_terminal(task)):
             self._task_by_id[task.id] = task
 
-    def ingest_change(self, change: StoreChange) -> None:
+    def ingest_change(self, change: StoreChange, _view: View, _now: float) -> None:
         old, new = change.old, change.new
         if isinstance(new, api.Task):
             if data_of(new) and isinstance(old, api.Task) and old.status != new.status:
@@ -63,29 +67,31 @@ class Recorder:
         elif isinstance(old, api.Service) and new is None:
             self._removed_service_ids[old.id] = None
 
-    def retry_record(self, record: api.VolumeRecord, view: View) -> None:
-        """Queue everything that may have caused a rejected change of the record."""
-        self._queue_if_ownerless(record, view)
-        self._joined_node_ids[record.node_id] = None
-        for task in view.tasks_of_node(record.node_id):
-            self.load_task(task)
+    def retry_row(self, row: StoreObject, view: View) -> None:
+        """Queue everything that may have caused a rejected change of a record."""
+        if isinstance(row, api.VolumeRecord):
+            self._queue_if_ownerless(row, view)
+            self._joined_node_ids[row.node_id] = None
+            for task in view.tasks_of_node(row.node_id):
+                self._queue_task(task)
 
     def _queue_if_ownerless(self, record: api.VolumeRecord, view: View) -> None:
         if record.service_id and view.service(record.service_id) is None:
             self._removed_service_ids[record.service_id] = None
 
-    def write_records(self, draft: Draft, deletions_max: int) -> None:
+    def run_pass(self, ctx: PassContext) -> None:
         """Write the queued changes. Deletions beyond `deletions_max` wait for the next pass."""
+        draft, deletions_max = ctx.draft, self._deletions_max
         for node in filter(None, map(draft.node, self._joined_node_ids)):
-            with self._quarantine.guard(api.TABLE_NODE, node.id):
+            with ctx.quarantine.guard(api.TABLE_NODE, node.id):
                 _move_to_successor(draft, node)
         for service_id in self._changed_service_ids:
             if most_replicas(records.current_spec(draft, service_id)) == 1:
                 for task in draft.tasks_of_service(service_id):
-                    self.load_task(task)
+                    self._queue_task(task)
         self._changed_service_ids.clear()
         for task in self._task_by_id.values():
-            with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
+            with ctx.guard_service(task.service_id):
                 _record_status(draft, task)
         self._joined_node_ids.clear()
         self._task_by_id.clear()

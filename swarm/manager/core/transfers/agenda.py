@@ -8,7 +8,8 @@ from itertools import chain, islice
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.manager.core.orchestrator.controller import Controller
+from swarm.manager.core.store import RowKey, StoreChange, StoreObject, View
 from swarm.manager.core.store.kinds import (
     by_involved_node,
     by_phase,
@@ -25,7 +26,7 @@ from swarm.model.transfers import is_running
 _DECISIONS_PER_PASS = 20
 
 
-class Agenda:
+class Agenda(Controller):
     """Its items are transfers, volume records that may be due for a backup, and draining nodes.
 
     Its timers follow the wall clock.
@@ -46,10 +47,10 @@ class Agenda:
         for node in view.nodes():
             self._track_node(node.id, view)
 
-    def ingest_change(self, change: StoreChange, view: View) -> None:
+    def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
         match row := change.row:
             case api.Transfer():
-                self.track_transfer(row, view)
+                self._track_transfer(row, view)
             case api.VolumeRecord():
                 self._dirty[api.TABLE_VOLUME_RECORD, row.id] = None
                 self._mark_transfers(transfers_of(view, row.name))
@@ -69,8 +70,11 @@ class Agenda:
             case _:
                 pass
 
-    def track_transfer(self, transfer: api.Transfer, view: View) -> None:
-        """Note that a transfer has changed, or that a write of its row has failed."""
+    def retry_row(self, row: StoreObject, view: View) -> None:
+        if isinstance(row, api.Transfer):
+            self._track_transfer(row, view)
+
+    def _track_transfer(self, transfer: api.Transfer, view: View) -> None:
         self._mark_transfers([transfer])
         for node_id in filter(None, [transfer.node_id, transfer.to_node_id]):
             self._track_node(node_id, view)
@@ -81,19 +85,16 @@ class Agenda:
         if transfer.target_id and transfer.phase > api.TRANSFER_PHASE_PREPARING:
             self._mark_waiting(view)  # A manager or the repository may be free now.
 
-    def recheck_all(self) -> None:
-        """Look at everything that waits for a time, because the wall clock has jumped."""
+    def clock_stepped(self) -> None:
         self._dirty |= dict.fromkeys(self._next_ns_by_item)
 
-    @property
-    def has_work(self) -> bool:
-        return bool(self._dirty_transfers or self._dirty)
+    def next_wakeup(self, ctx: PassContext) -> float | None:
+        has_work = self._dirty_transfers or self._dirty
+        return (
+            ctx.now if has_work else ctx.to_monotonic(self._timers[0][0] if self._timers else None)
+        )
 
-    def next_timer_ns(self) -> int | None:
-        return self._timers[0][0] if self._timers else None
-
-    def decide(self, ctx: PassContext) -> None:
-        """Call this after the scheduler, which must see a hold end only once that is committed."""
+    def run_pass(self, ctx: PassContext) -> None:
         while self._timers and self._timers[0][0] <= ctx.now_ns:
             at_ns, item = heapq.heappop(self._timers)
             if self._next_ns_by_item.get(item) == at_ns:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 from swarm import api
 from swarm.manager.core.orchestrator.image_placement import COPIES, ImagePlacement, choose_nodes
+from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, Store, StoreChange
 from swarm.manager.core.store.objects import wrap
 
@@ -25,9 +28,9 @@ def write(store: Store, *changes: api.Change) -> list[StoreChange]:
 
 def settle(store: Store, keepers: ImagePlacement, changes: list[StoreChange]) -> list[str]:
     for change in changes:
-        keepers.ingest_change(change, store)
+        keepers.ingest_change(change, store, 0.0)
     draft = Draft(store)
-    keepers.place_images(draft)
+    keepers.run_pass(Mock(draft=draft))
     row = draft.image(IMAGE)
     assert row is not None
     for change in draft.changes():
@@ -35,14 +38,14 @@ def settle(store: Store, keepers: ImagePlacement, changes: list[StoreChange]) ->
         assert change.old is not None
         version = change.old.meta.version
         for applied in write(store, api.Change(replace=wrap(change.new), expected_version=version)):
-            keepers.ingest_change(applied, store)
-    keepers.place_images(again := Draft(store))
+            keepers.ingest_change(applied, store, 0.0)
+    keepers.run_pass(Mock(draft=(again := Draft(store))))
     assert not again.changes(), "nothing is new, so nothing is to be done"
     return list(row.keeper_node_ids)
 
 
 def test_image_replica_moves_when_its_node_dies() -> None:
-    store, keepers = Store(), ImagePlacement()
+    store, keepers = Store(), ImagePlacement(Quarantine())
     nodes = [node(name) for name in ("n1", "n2", "n3", "n4")]
     write(store, *(api.Change(create=wrap(row)) for row in nodes))
     image = api.Image(id=IMAGE, keeper_node_ids=["n3"])
@@ -63,7 +66,7 @@ def test_image_replica_moves_when_its_node_dies() -> None:
 
 
 def test_missing_image_replica_goes_to_a_new_node() -> None:
-    store, keepers = Store(), ImagePlacement()
+    store, keepers = Store(), ImagePlacement(Quarantine())
     write(store, api.Change(create=wrap(node("n1"))))
     image = api.Image(id=IMAGE, keeper_node_ids=["n1"])
     assert settle(store, keepers, write(store, api.Change(create=wrap(image)))) == ["n1"]
