@@ -21,6 +21,10 @@ from swarm.manager.core.orchestrator.autoscale import Autoscaler, TasksByService
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller, Stage
 from swarm.manager.core.orchestrator.drain import Drains
+from swarm.manager.core.orchestrator.eviction import (
+    Eviction,
+    find_reasons,
+)
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
 from swarm.manager.core.orchestrator.reaper import prune_releases, prune_revisions
@@ -41,13 +45,11 @@ from swarm.manager.core.raft import Status
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.root_rotation import RootRotation
 from swarm.manager.core.scheduler.scheduler import Scheduler
-from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View, is_down
+from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.transfers.agenda import Agenda
-from swarm.manager.core.volumes.holds import hold_on
-from swarm.manager.core.volumes.records import find_abandoned
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
@@ -430,11 +432,11 @@ class Reconciler:
             return False
         if not task.node_id:
             return True
-        demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
-        node, info = view.node(task.node_id), self._scheduler.nodes.get(task.node_id)
-        has_room = info is not None and not (info.is_overcommitted or info.is_blocked)
-        is_kept = node_rules.keeps_tasks(node, demand) and hold_on(view, task) is None
-        return not is_down(node) and is_kept and has_room
+        nodes = self._scheduler.nodes
+        reasons = find_reasons(view, nodes, task)
+        return nodes.get(task.node_id) is not None and all(
+            kind is Eviction.VOLUME_ABANDONED for kind, _ in reasons
+        )
 
     def _mark_prunable(self, task: api.Task, view: View) -> None:
         gone = view.service(task.service_id) is None
@@ -518,9 +520,10 @@ class Reconciler:
             self._scheduler.nodes.record_failure(task)
         elif task.node_id:
             # Recheck the task's node, in case the previous leader died before evicting the task.
-            demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
-            is_kept = node_rules.keeps_tasks(view.node(task.node_id), demand)
-            if not is_kept or find_abandoned(view, task) or hold_on(view, task):
+            # `_load_rows` queues whole nodes for the ignored kinds.
+            ignored = (Eviction.NODE_DOWN, Eviction.NODE_BLOCKED, Eviction.NODE_OVERCOMMITTED)
+            reasons = find_reasons(view, self._scheduler.nodes, task)
+            if any(kind not in ignored for kind, _ in reasons):
                 self._work_queue.add_slot(slot_key(task))
 
     def _requeue_row(self, written: StoreObject, view: View) -> None:

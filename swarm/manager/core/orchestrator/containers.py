@@ -11,6 +11,9 @@ from swarm import api
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.eviction import (
+    can_keep_running,
+)
 from swarm.manager.core.orchestrator.expiry import slot_of
 from swarm.manager.core.store import Draft
 from swarm.model.containers import has_started, is_stopped
@@ -48,7 +51,7 @@ def finish_transition(ctx: PassContext, service: api.Service, spec: api.ServiceS
     if is_stopped(spec):  # An update of the service has overtaken the request.
         scale_to_zero(ctx.draft, service, spec, "reconciler")
     elif service.transition == api.TRANSITION_ENDING:
-        if any(task.HasField("stop") and slots.can_keep_running(ctx, task) for task in tasks):
+        if any(task.HasField("stop") and can_keep_running(ctx, task) for task in tasks):
             return False
         scale_to_zero(ctx.draft, service, spec, "reconciler")
     elif any(map(has_started, runs)):

@@ -13,6 +13,12 @@ from swarm import api
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.eviction import (
+    can_keep_running,
+    may_await_drain,
+    may_stay,
+    stays_with_volumes,
+)
 from swarm.manager.core.orchestrator.update import Progress, Rollout
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.store import is_down
@@ -89,9 +95,9 @@ def must_move(
     Return False if a rolling update is going to replace the task anyway.
     """
     live = [task for task in tasks if is_desired_running(task)]
-    if len(live) != 1 or not slots.may_await_drain(ctx, live[0]) or is_down(ctx.node_of(live[0])):
+    if len(live) != 1 or not may_await_drain(ctx, live[0]) or is_down(ctx.node_of(live[0])):
         return False
-    if slots.stays_with_volumes(ctx, live[0]):
+    if stays_with_volumes(ctx, live[0]):
         return False
     outdated = live[0].revision != service.task_revision and not is_withheld(service, live[0].slot)
     return spec.HasField("replicated") and not (outdated and in_progress(service))
@@ -146,7 +152,7 @@ def _cancel_rebalancing(
     if is_terminal(old) and not slots.gave_up(ctx, old):
         return tasks  # The new task takes over instead of a restart.
     key = slot_key(new)
-    if not is_terminal(old) and slots.can_keep_running(ctx, new):
+    if not is_terminal(old) and can_keep_running(ctx, new):
         if new.status.state == api.TASK_STATE_RUNNING:
             return tasks
         deadline_ns = new.meta.created_at_ns + _REBALANCING_TIMEOUT_NS
@@ -164,7 +170,7 @@ def _cancel_rebalancing(
 def _is_drain_cancelled(ctx: PassContext, task: api.Task) -> bool:
     demand = ctx.demand(task.service_id, task.revision)
     keeps = node_rules.keeps_tasks(ctx.node_of(task), demand)
-    return keeps and not is_terminal(task) and slots.may_stay(ctx, task)
+    return keeps and not is_terminal(task) and may_stay(ctx, task)
 
 
 def progress_of(

@@ -8,12 +8,15 @@ from swarm import api
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext, in_slices
+from swarm.manager.core.orchestrator.eviction import (
+    Eviction,
+    may_stay,
+)
 from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.store import is_down
-from swarm.manager.core.volumes.holds import hold_on
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
@@ -96,7 +99,10 @@ def reconcile_current(
 
     `fits` is True if the node could run a new task. If not, no replacement is created.
     """
-    is_evicted = ctx.is_in_excess(current) or hold_on(ctx.draft, current) is not None
+    # The task has no other node to go to, so it waits for this one to recover.
+    passing = (Eviction.NODE_DOWN, Eviction.NODE_BLOCKED)
+    # The callers have checked the node against the revision that a new task would get.
+    is_evicted = not may_stay(ctx, current, ignoring=(Eviction.NODE_UNFIT, *passing))
     if is_terminal(current) and (fits or slots.gave_up(ctx, current)):
         slots.restart_task(ctx, service, key, current)
     elif fits and is_evicted:

@@ -13,6 +13,9 @@ from swarm import api
 from swarm.manager.core.orchestrator import global_, node_rules, replicated
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext, in_slices
+from swarm.manager.core.orchestrator.eviction import (
+    may_await_drain,
+)
 from swarm.manager.core.orchestrator.update import Progress, Rollouts
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.explain import why_unfit
@@ -96,7 +99,7 @@ def _reconcile_on_node(
         if (
             occupant is not None
             and is_desired_running(occupant)
-            and not slots.may_await_drain(ctx, occupant)
+            and not may_await_drain(ctx, occupant)
         ):
             slots.stop_task(ctx, occupant)
         return

@@ -5,7 +5,6 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
-from swarm.model.conditions import is_blocked
 from swarm.model.units import NS_PER_SECOND
 
 # Tasks are marked ORPHANED once their node has been down this long (SwarmKit's dispatcher.go).
@@ -62,12 +61,6 @@ def is_immediate_drain(node: api.Node | None) -> bool:
     """Return True if the node is draining without waiting for replacement tasks."""
     drains = node is not None and node.spec.availability == api.NODE_AVAILABILITY_DRAIN
     return drains and not is_rolling_drain(node)
-
-
-def blocks_start(node: api.Node | None, task: api.Task) -> bool:
-    """Return True if the task has yet to start on a node whose condition prevents that."""
-    is_unstarted = api.TASK_STATE_ASSIGNED <= task.status.state < api.TASK_STATE_STARTING
-    return is_unstarted and is_blocked(node)
 
 
 def keeps_tasks(node: api.Node | None, demand: Demand) -> bool:

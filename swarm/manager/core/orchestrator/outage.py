@@ -12,6 +12,9 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.eviction import (
+    can_keep_running,
+)
 from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.model.tasks import SlotKey, is_desired_running
 from swarm.model.units import NS_PER_SECOND
@@ -42,7 +45,7 @@ def resolve_stranded(
     if new is None or old is None or not is_desired_running(old):
         return True
     node = ctx.node_of(old)
-    if node is not None and slots.can_keep_running(ctx, old):
+    if node is not None and can_keep_running(ctx, old):
         # A time in the future means that the previous leader's clock was ahead.
         since_ns = node.status.changed_at_ns
         if intent is Intent.CHECK and since_ns <= ctx.now_ns < since_ns + REPORT_WAIT_NS:

@@ -10,6 +10,10 @@ from swarm import api
 from swarm.manager.core.orchestrator import drain, node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import SLICE, PassContext, in_slices
+from swarm.manager.core.orchestrator.eviction import (
+    can_keep_running,
+    may_stay,
+)
 from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.update_status import config_of
@@ -108,7 +112,7 @@ def reconcile_slot(
         if intent is Intent.CREATE:
             slots.replace_task(ctx, service, key, None)
     elif intent is Intent.UPDATE and occupant.revision != service.task_revision:
-        start_first = config.order == api.UPDATE_ORDER_START_FIRST and slots.can_keep_running(
+        start_first = config.order == api.UPDATE_ORDER_START_FIRST and can_keep_running(
             ctx, occupant
         )
         slots.update_task(ctx, service, config, key, occupant, start_first=start_first)
@@ -158,7 +162,7 @@ def reconcile_current(
     """Restart an exited task, replace an evicted one, or start one whose delay has elapsed."""
     if is_terminal(current):
         slots.restart_task(ctx, service, key, current)
-    elif current.node_id and not slots.may_stay(ctx, current):
+    elif current.node_id and not may_stay(ctx, current):
         # An evicted task is always replaced, regardless of the restart policy.
         slots.replace_task(ctx, service, key, current)
     else:

@@ -10,7 +10,7 @@ orchestrators choose an action for each task from its state:
     current  READY, its update is called off    replace, unless filled       start_if_due
     current  exited, policy allows a restart    replace after the delay      restart_task
     current  exited, policy allows no restart   stop, leave the slot idle    restart_task
-    current  evicted (see may_stay)             replace immediately          replace_task
+    current  evicted (see eviction.py)          replace immediately          replace_task
     current  outdated only in its placement     relabel, keep running        keep_in_place
     current  outdated, next in the update       replace with new revision    update_task
     current  next in a rolling drain            start a second task          drain.start_move
@@ -36,28 +36,28 @@ from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.orchestrator.eviction import (
+    Eviction,
+    can_keep_running,
+    may_stay,
+    why_evicted,
+)
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import is_down
-from swarm.manager.core.volumes import holds, records
 from swarm.model import restart
-from swarm.model.conditions import conditions_of
 from swarm.model.containers import is_container
 from swarm.model.limits import time_after
-from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import (
     SlotKey,
-    data_of,
     is_desired_running,
     is_terminal,
     is_yet_to_start,
     slot_key,
 )
-from swarm.model.transfers import describe_transfer
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_withheld
-from swarm.model.volumes import describe_volume
 
 # Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * NS_PER_SECOND
@@ -122,35 +122,13 @@ def stop_task(ctx: PassContext, task: api.Task) -> None:
         ctx.set_desired(task, api.TASK_STATE_SHUTDOWN)
         count_failure(ctx, task)
     elif is_desired_running(task):
-        ctx.set_desired(task, api.TASK_STATE_SHUTDOWN, _eviction_reason(ctx, task))
+        ctx.set_desired(task, api.TASK_STATE_SHUTDOWN, why_evicted(ctx, task))
 
 
 def stop_tasks(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
     """Stop all the given tasks that aren't already stopping."""
     for task in filter(is_desired_running, tasks):
         stop_task(ctx, task)
-
-
-def _eviction_reason(ctx: PassContext, task: api.Task) -> str:
-    """Return why a task is evicted from its node, or an empty string.
-
-    Down and drained nodes need no reason, because their status already shows it.
-    """
-    if name := records.find_abandoned(ctx.draft, task):
-        return f"its {describe_volume(name)} was abandoned"
-    if (transfer := holds.hold_on(ctx.draft, task)) is not None:
-        return f"stopped for the {describe_transfer(transfer)}"
-    node = ctx.node_of(task)
-    if node is None or is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
-        return ""
-    demand = ctx.demand(task.service_id, task.revision)
-    if not demand.meets_constraints(node):
-        return "assigned node no longer meets constraints"  # Docker uses the same message.
-    if missing := demand.access_missing_on(node):
-        return f"assigned node no longer allows {missing}"
-    if _must_start_elsewhere(ctx, task):
-        return f"assigned node {conditions_of(node)[0].message}"
-    return "assigned node no longer has room for it" if ctx.is_in_excess(task) else ""
 
 
 def remove_task(ctx: PassContext, task: api.Task) -> None:
@@ -222,12 +200,12 @@ def stranded_task(ctx: PassContext, tasks: Sequence[api.Task]) -> api.Task | Non
 
 def _may_await_node(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task may have started, and could stay on its node if that were up."""
-    node, demand = ctx.node_of(task), ctx.demand(task.service_id, task.revision)
+    # A transfer and the node's own troubles may be over when the node returns.
+    passing = (Eviction.VOLUME_HELD, Eviction.NODE_BLOCKED, Eviction.NODE_OVERCOMMITTED)
     return (
         task.desired_state == api.TASK_STATE_RUNNING
-        and not node_rules.is_lost(node, ctx.now_ns)
-        and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
-        and not records.find_abandoned(ctx.draft, task)
+        and not node_rules.is_lost(ctx.node_of(task), ctx.now_ns)
+        and may_stay(ctx, task, ignoring=(Eviction.NODE_DOWN, *passing))
     )
 
 
@@ -483,59 +461,6 @@ def _may_overlap(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
     return not has_run and not is_terminal(old) and may_stay(ctx, old)
 
 
-def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> bool:
-    """Return True if the task can stay on its current node for now.
-
-    `demand` holds the scheduling requirements to check, and defaults to the task's own.
-    """
-    node = ctx.node_of(task)
-    if demand is None:
-        demand = ctx.demand(task.service_id, task.revision)
-    return (
-        not is_down(node)
-        and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
-        and not ctx.is_in_excess(task)
-        and not records.find_abandoned(ctx.draft, task)
-        and holds.hold_on(ctx.draft, task) is None
-        and not _must_start_elsewhere(ctx, task)
-    )
-
-
-def _must_start_elsewhere(ctx: PassContext, task: api.Task) -> bool:
-    # A container that was only created stays, because files may have been copied into it.
-    return node_rules.blocks_start(ctx.node_of(task), task) and not ctx.is_unstarted(
-        task.service_id
-    )
-
-
-def can_keep_running(ctx: PassContext, task: api.Task) -> bool:
-    """Return True if the task should run, hasn't ended, and may stay on its node."""
-    return is_desired_running(task) and not is_terminal(task) and may_stay(ctx, task)
-
-
-def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
-    """Return True if the task may keep running until a rolling drain replaces it."""
-    node = ctx.node_of(task)
-    if node is None or not node_rules.is_rolling_drain(node):
-        return False
-    demand = ctx.demand(task.service_id, task.revision)
-    if stays_with_volumes(ctx, task):
-        return demand.allows_node(node)
-    return (
-        task.status.state == api.TASK_STATE_RUNNING
-        and demand.allows_node(node)
-        # A replacement can't start while this task holds the service's static IP address.
-        and not fixed_addresses_of(demand.networks)
-        and not (node.spec.drain.stop_stateful and records.records_of_task(ctx.draft, task))
-    )
-
-
-def stays_with_volumes(ctx: PassContext, task: api.Task) -> bool:
-    """Return True if the task stays on its draining node for as long as its volumes do."""
-    node = ctx.node_of(task)
-    return node is not None and holds.may_return(ctx.draft, data_of(task), node)
-
-
 def _is_rollback_target(
     ctx: PassContext, service: api.Service, old: api.Task, current: api.Task
 ) -> bool:
@@ -576,7 +501,7 @@ def _fits_new_placement(ctx: PassContext, service: api.Service, task: api.Task) 
     return (
         ctx.only_placement_differs(service, task)
         and demand.allows_node(node)
-        and may_stay(ctx, task, demand)
+        and may_stay(ctx, task, ignoring=[Eviction.NODE_UNFIT])  # The old rules no longer count.
         and demand.runs_on_platform(node)
         and not _exceeds_max_replicas(ctx, task, demand, node)
     )
