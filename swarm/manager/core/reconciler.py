@@ -55,6 +55,7 @@ from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
 from swarm.model.scale import Scale
 from swarm.model.tasks import SlotKey, is_terminal, slot_key
+from swarm.model.timers import Wakeups
 from swarm.model.transfers import held_node_ids
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import in_progress
@@ -161,7 +162,8 @@ class Reconciler:
         self._prune: dict[str, None] = {}
         # The monotonic time of the next Raft membership check. -inf means immediately.
         self._members_at: float | None = None
-        self._orphans = node_rules.OrphanTimers()
+        # Says when the tasks of each down node become orphaned.
+        self._orphans = Wakeups[str, int]()
         # The remaining steps in which a new leader loads the store's rows.
         self._loading: Iterator[None] | None = None
         # Wall time minus monotonic time at the last check, used to detect clock jumps.
@@ -218,7 +220,7 @@ class Reconciler:
         self._membership.node_changed(node.id, node)
         with self._quarantine.guard(api.TABLE_NODE, node.id):
             self._scheduler.nodes.put_node(node, (), view)
-            self._orphans.track_node(node)
+            self._orphans.set(node.id, node_rules.orphaned_at_ns(node))
             for controller in self._controllers:
                 controller.load_row(node, view, now)
             self._quarantine.retry_marked(node)
@@ -454,12 +456,10 @@ class Reconciler:
         if self._membership.node_changed(node_id, new):
             self._members_at = float("-inf")
         if new is None:
-            self._orphans.forget_node(node_id)
             self._node_rows.forget_node(node_id)
             self._descriptions.forget_node(node_id)
             self._deregistrations.forget_node(node_id)
-        else:
-            self._orphans.track_node(new)
+        self._orphans.set(node_id, node_rules.orphaned_at_ns(new))
         self._scheduler.node_changed(node_id, view)
         self._queue_node_slots(node_id, view)
 
@@ -656,9 +656,12 @@ class Reconciler:
         queues = (self._work_queue, self._rollouts, self._drains, self._scheduler)
         if news or any(queue.has_work for queue in queues):
             return ctx.now
-        timers = (self._work_queue, self._rollouts, self._orphans)
-        times = [self.liveness.next_deadline(), self._members_at]
-        times += [ctx.to_monotonic(timer.next_timer_ns()) for timer in timers]
+        times_ns = (
+            self._work_queue.next_timer_ns(),
+            self._rollouts.next_timer_ns(),
+            self._orphans.earliest(),
+        )
+        times = [self.liveness.next_deadline(), self._members_at, *map(ctx.to_monotonic, times_ns)]
         times += [controller.next_wakeup(ctx) for controller in self._controllers]
         return min((max(ctx.now, at) for at in times if at is not None), default=None)
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.model.scale import Scale
+from swarm.model.timers import Wakeups
 from swarm.worker.core import effects, events, task_messages, volumes
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions
@@ -23,6 +24,7 @@ from swarm.worker.core.journal import Journal
 from swarm.worker.core.network import stored
 from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.core.outbox import Outbox
+from swarm.worker.core.retries import Retries
 from swarm.worker.core.run import NodeFacts
 from swarm.worker.core.secrets_configs import Dependencies
 from swarm.worker.core.session import (
@@ -38,7 +40,6 @@ from swarm.worker.core.session import (
 from swarm.worker.core.steps import Steps
 from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
-from swarm.worker.core.timers import Retries, Wakeups
 from swarm.worker.core.volumes import Volumes
 from swarm.worker.core.writers import WriterQueue
 from swarm.worker.runtime.port import Found
@@ -97,7 +98,7 @@ class AgentCore:
         self._stopping_all = False
         self._all_stopped = False
         self._retries = Retries(self._config.task.retry_min_s, self._config.task.retry_max_s)
-        self._wakeups = Wakeups()
+        self._wakeups = Wakeups[str, float]()
         self._out: list[effects.Effect] = []
 
     @property
@@ -532,7 +533,7 @@ class AgentCore:
         self._journal.delete(TASK, task_id)
 
     def _wake_tasks(self, now: float, now_ns: int) -> None:
-        while (task_id := self._wakeups.pop_due(now)) is not None:
+        for task_id in self._wakeups.pop_due(now):
             self._step_task(task_id, task_messages.Due(), now, now_ns)
         at = self._retries.next_wakeup()
         if at is None or at > now:

@@ -30,6 +30,7 @@ from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.networks import predefined_network_of
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.network.facts import strip_prefix
+from swarm.worker.core.retries import Retries
 from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
     NodeFacts,
@@ -41,7 +42,6 @@ from swarm.worker.core.run import (
 )
 from swarm.worker.core.secrets_configs import Dependencies, needs_files
 from swarm.worker.core.status import exit_error, image_command, next_status
-from swarm.worker.core.timers import Retries
 from swarm.worker.runtime.port import (
     ContainerState,
     Exit,

@@ -8,7 +8,6 @@ nodes need wait for each node's next heartbeat.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
@@ -30,6 +29,7 @@ from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.roots import trusted_root_ids, trusted_roots
 from swarm.model.scale import Scale
 from swarm.model.tasks import is_terminal
+from swarm.model.timers import Wakeups
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1
@@ -80,8 +80,6 @@ class _Session:
     sent_revisions: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     dependencies: SentDependencies = field(default_factory=SentDependencies)
     flushed_at: float = float("-inf")
-    # When to send the next message to the agent, or None if there is nothing to send.
-    due_at: float | None = None
 
     def start_over(self) -> None:
         """Send the agent its full state next time, instead of only the changes."""
@@ -101,7 +99,8 @@ class Sessions:
         self._period_ns = 0
         self._sessions: dict[str, _Session] = {}
         self._session_by_node: dict[str, _Session] = {}
-        self._due: list[tuple[float, str]] = []
+        # Says when to send the next message of each session that has one.
+        self._due = Wakeups[str, float]()
         # Remembers which objects have caused an exception, so that each is reported only once.
         self.quarantine = Quarantine()
         self._feeds = RouteFeeds(self._scale, self.quarantine)
@@ -127,6 +126,7 @@ class Sessions:
 
     def close_session(self, session_id: str) -> None:
         session = self._sessions.pop(session_id, None)
+        self._due.set(session_id, None)
         if session is not None:
             self._behind.pop(session_id, None)
             self._feeds.close_feed(session_id)
@@ -219,37 +219,27 @@ class Sessions:
     def large_message_sent(self, session_id: str) -> None:
         self._feeds.large_message_sent(session_id)
 
-    def _next_session(self) -> float | None:
-        while self._due:
-            at, session_id = self._due[0]
-            session = self._sessions.get(session_id)
-            if session is not None and session.due_at == at:
-                return at
-            heapq.heappop(self._due)
-        return None
-
     def flush(self, view: View, now: float) -> Flush:
         """Return the messages that are ready to be sent to agents, up to a size limit."""
         flush = Flush()
         if view is not self._view:
             self._adopt_store(view, now)
         if (waiting_id := self._feeds.pop_waiting(now)) is not None:
-            self._schedule_at(self._sessions[waiting_id], now)
+            self._due.set_if_earlier(waiting_id, now)
             flush.more = True
         shared = 0
-        while (at := self._next_session()) is not None and at <= now:
+        while (at := self._due.earliest()) is not None and at <= now:
             if shared > _SHARED_PER_TURN or len(flush.messages) >= _MESSAGES_PER_TURN:
                 flush.more = True
                 break
-            session = self._sessions[heapq.heappop(self._due)[1]]
-            session.due_at = None
+            session = self._sessions[next(self._due.pop_due(now))]
             with self.quarantine.guard(api.TABLE_NODE, session.node_id) as attempt:
                 shared += self._flush_session(session, view, now, flush)
             if attempt.failed:
                 # Try to send the full state again later. Until then, the agent keeps its tasks.
                 session.start_over()
                 self._feeds.start_over(session.id)
-                self._schedule_at(session, now + FLUSH_RETRY_S)
+                self._due.set_if_earlier(session.id, now + FLUSH_RETRY_S)
             elif self.quarantine.contains(api.TABLE_NODE, session.node_id):
                 self.quarantine.lift((api.TABLE_NODE, session.node_id))
         return flush
@@ -390,12 +380,7 @@ class Sessions:
             self._schedule_flush(session, now)
 
     def _schedule_flush(self, session: _Session, now: float) -> None:
-        self._schedule_at(session, max(now, session.flushed_at + BATCH_S))
-
-    def _schedule_at(self, session: _Session, at: float) -> None:
-        if session.due_at is None or at < session.due_at:
-            session.due_at = at
-            heapq.heappush(self._due, (at, session.id))
+        self._due.set_if_earlier(session.id, max(now, session.flushed_at + BATCH_S))
 
     def _session_info(self, session: _Session, node: api.Node, view: View) -> api.SessionInfo:
         cluster = view.cluster() or api.Cluster()
@@ -423,7 +408,7 @@ class Sessions:
         later = [at for at in forget_at.values() if at > now]
         session.owes_duties = bool(later)
         if later:
-            self._schedule_at(session, min(later))
+            self._due.set_if_earlier(session.id, min(later))
         duties = api.ImageDuties(
             keep=sorted(view.images_kept_by(node.id)),
             forget=[digest for digest, at in forget_at.items() if at <= now],

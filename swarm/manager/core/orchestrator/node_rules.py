@@ -13,39 +13,13 @@ ORPHAN_AFTER_NS = 24 * 3600 * NS_PER_SECOND
 
 def is_lost(node: api.Node | None, now_ns: int) -> bool:
     """Return True if the node was removed or has been down long enough to orphan its tasks."""
-    return node is None or (is_down(node) and now_ns >= orphaned_at_ns(node))
+    at_ns = orphaned_at_ns(node)
+    return node is None or (at_ns is not None and now_ns >= at_ns)
 
 
-def orphaned_at_ns(node: api.Node) -> int:
-    """Return the time at which the tasks of a down node become orphaned."""
-    return node.status.changed_at_ns + ORPHAN_AFTER_NS
-
-
-class OrphanTimers:
-    """Tracks when the tasks of each down node become orphaned, in Unix nanoseconds."""
-
-    def __init__(self) -> None:
-        self._at_ns: dict[str, int] = {}
-
-    def track_node(self, node: api.Node) -> None:
-        """Start the timer that orphans a down node's tasks, or cancel it if the node is up."""
-        if is_down(node):
-            self._at_ns[node.id] = orphaned_at_ns(node)
-        else:
-            self.forget_node(node.id)
-
-    def forget_node(self, node_id: str) -> None:
-        self._at_ns.pop(node_id, None)
-
-    def pop_due(self, now_ns: int) -> list[str]:
-        """Remove the expired timers and return their node ids."""
-        due = [node_id for node_id, at_ns in self._at_ns.items() if at_ns <= now_ns]
-        for node_id in due:
-            del self._at_ns[node_id]
-        return due
-
-    def next_timer_ns(self) -> int | None:
-        return min(self._at_ns.values(), default=None)
+def orphaned_at_ns(node: api.Node | None) -> int | None:
+    """Return the time at which a down node's tasks become orphaned, or None for other nodes."""
+    return node.status.changed_at_ns + ORPHAN_AFTER_NS if node and is_down(node) else None
 
 
 def is_rolling_drain(node: api.Node | None) -> bool:

@@ -6,7 +6,6 @@ one run, also if the leader changes. Tasks are created only after that write is 
 
 from __future__ import annotations
 
-import heapq
 from itertools import islice
 
 from swarm import api
@@ -19,6 +18,7 @@ from swarm.model.messages import copy_with
 from swarm.model.schedules import has_times, is_run_active, is_scheduled
 from swarm.model.settings import SCHEDULE_CATCH_UP, SCHEDULE_OVERLAP
 from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.timers import Wakeups
 from swarm.model.units import NS_PER_SECOND
 
 # A run that is only this late is on time, whatever its catch-up. An election takes about as long.
@@ -34,17 +34,16 @@ class Schedules(Controller):
 
     def __init__(self) -> None:
         self._dirty: dict[str, None] = {}
-        # Maps every scheduled job to the time of its timer, or to 0 if it has none.
-        self._next_ns_by_service: dict[str, int] = {}
-        # A heap. It may also hold times that no longer apply.
-        self._timers: list[tuple[int, str]] = []
+        self._job_ids: dict[str, None] = {}
+        self._timers = Wakeups[str, int]()
 
     def _track_service(self, service_id: str, view: View) -> None:
         service = view.service(service_id)
         if service is None or not is_scheduled(service):
-            self._next_ns_by_service.pop(service_id, None)
+            self._job_ids.pop(service_id, None)
+            self._timers.set(service_id, None)
             return
-        self._next_ns_by_service.setdefault(service_id, 0)
+        self._job_ids[service_id] = None
         self._dirty[service_id] = None
 
     def load_row(self, row: StoreObject, view: View, _now: float) -> None:
@@ -60,27 +59,19 @@ class Schedules(Controller):
             self._track_service(row.id, view)
         elif (
             isinstance(row, api.Task)
-            and row.service_id in self._next_ns_by_service
+            and row.service_id in self._job_ids
             and (change.new is None or is_terminal(row) or not is_desired_running(row))
         ):
             self._dirty[row.service_id] = None
 
     def clock_stepped(self) -> None:
-        self._dirty |= dict.fromkeys(self._next_ns_by_service)
+        self._dirty |= self._job_ids
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
-        return (
-            ctx.now
-            if self._dirty
-            else ctx.to_monotonic(self._timers[0][0] if self._timers else None)
-        )
+        return ctx.now if self._dirty else ctx.to_monotonic(self._timers.earliest())
 
     def run_pass(self, ctx: PassContext) -> None:
-        while self._timers and self._timers[0][0] <= ctx.now_ns:
-            at_ns, service_id = heapq.heappop(self._timers)
-            if self._next_ns_by_service.get(service_id) == at_ns:
-                self._next_ns_by_service[service_id] = 0
-                self._dirty[service_id] = None
+        self._dirty |= dict.fromkeys(self._timers.pop_due(ctx.now_ns))
         for service_id in list(islice(self._dirty, _JOBS_PER_PASS)):
             del self._dirty[service_id]
             if not ctx.quarantine.contains(api.TABLE_SERVICE, service_id):
@@ -99,9 +90,8 @@ class Schedules(Controller):
             # The job is looked at again after this write, whether or not it succeeds.
             with ctx.draft.group(("schedule", service_id)):
                 ctx.replace_service(service)
-        elif (next_ns := service.schedule.next_ns) not in (0, self._next_ns_by_service[service_id]):
-            self._next_ns_by_service[service_id] = next_ns
-            heapq.heappush(self._timers, (next_ns, service_id))
+        else:
+            self._timers.set(service_id, service.schedule.next_ns or None)
 
 
 def _follow_schedule(view: View, service: api.Service, now_ns: int) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import heapq
 from collections import OrderedDict
 from collections.abc import Generator, Mapping
 from enum import Enum
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from swarm.manager.core.store import View
 from swarm.model.limits import time_after
 from swarm.model.tasks import SlotKey, slot_key
+from swarm.model.timers import Wakeups
 
 if TYPE_CHECKING:
     from swarm.manager.core.orchestrator.context import PassContext
@@ -58,8 +58,7 @@ class WorkQueue:
         self._plans: OrderedDict[str, Plan] = OrderedDict()
         self._slots: OrderedDict[SlotKey, None] = OrderedDict()
         self._planned: OrderedDict[str, OrderedDict[SlotKey, Intent]] = OrderedDict()
-        self._timers: list[tuple[int, SlotKey]] = []
-        self._timer_of: dict[SlotKey, int] = {}
+        self._timers = Wakeups[SlotKey, int]()
         # Maps the id of each stopping task to the time at which we give up waiting for it.
         self._wait_ends: dict[str, int] = {}
 
@@ -132,18 +131,12 @@ class WorkQueue:
 
     def wake_at(self, key: SlotKey, at_ns: int) -> None:
         """Schedule a check of the replica at Unix time `at_ns`, unless one is due earlier."""
-        current_ns = self._timer_of.get(key)
-        if current_ns is None or at_ns < current_ns:
-            self._timer_of[key] = at_ns
-            heapq.heappush(self._timers, (at_ns, key))
+        self._timers.set_if_earlier(key, at_ns)
 
     def fire_timers(self, now_ns: int) -> None:
         """Queue the replicas whose timers have expired."""
-        while self._timers and self._timers[0][0] <= now_ns:
-            at_ns, key = heapq.heappop(self._timers)
-            if self._timer_of.get(key) == at_ns:
-                del self._timer_of[key]
-                self.add_slot(key)
+        for key in self._timers.pop_due(now_ns):
+            self.add_slot(key)
 
     def stop_deadline_ns(self, task_id: str, duration_ns: int, now_ns: int) -> int:
         """Return the deadline for a task to stop, in Unix nanoseconds.
@@ -159,12 +152,10 @@ class WorkQueue:
     def shift_timers(self, by_ns: int) -> None:
         """Shift all timers after the wall clock has jumped by `by_ns`."""
         self._wait_ends = {task_id: at + by_ns for task_id, at in self._wait_ends.items()}
-        self._timer_of = {key: at_ns + by_ns for key, at_ns in self._timer_of.items()}
-        self._timers = [(at_ns, key) for key, at_ns in self._timer_of.items()]
-        heapq.heapify(self._timers)
+        self._timers.shift(by_ns)
 
     def next_timer_ns(self) -> int | None:
-        return self._timers[0][0] if self._timers else None
+        return self._timers.earliest()
 
     @property
     def has_work(self) -> bool:

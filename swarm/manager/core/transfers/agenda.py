@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterable
 from itertools import chain, islice
 
@@ -20,6 +19,7 @@ from swarm.manager.core.transfers import backups, drains, phases
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.records import current_spec, record_id
+from swarm.model.timers import Wakeups
 from swarm.model.transfers import is_running
 
 # Groups and cron expressions are slow to work out, and many backups are due at the same time.
@@ -36,16 +36,16 @@ class Agenda(Controller):
         # Transfers come first, because their tasks may be stopped.
         self._dirty_transfers: dict[RowKey, None] = {}
         self._dirty: dict[RowKey, None] = {}
-        self._next_ns_by_item: dict[RowKey, int] = {}
-        # A heap. It may also hold times that no longer apply.
-        self._timers: list[tuple[int, RowKey]] = []
+        self._timers = Wakeups[RowKey, int]()
 
     def start(self, view: View) -> None:
         self._mark_transfers(view.rows(api.Transfer))
-        for service in view.services():
-            self._track_service(service, view)
-        for node in view.nodes():
-            self._track_node(node.id, view)
+
+    def load_row(self, row: StoreObject, view: View, _now: float) -> None:
+        if isinstance(row, api.Service):
+            self._track_service(row, view)
+        elif isinstance(row, api.Node):
+            self._track_node(row.id, view)
 
     def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
         match row := change.row:
@@ -86,33 +86,20 @@ class Agenda(Controller):
             self._mark_waiting(view)  # A manager or the repository may be free now.
 
     def clock_stepped(self) -> None:
-        self._dirty |= dict.fromkeys(self._next_ns_by_item)
+        self._dirty |= dict.fromkeys(self._timers)
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
         has_work = self._dirty_transfers or self._dirty
-        return (
-            ctx.now if has_work else ctx.to_monotonic(self._timers[0][0] if self._timers else None)
-        )
+        return ctx.now if has_work else ctx.to_monotonic(self._timers.earliest())
 
     def run_pass(self, ctx: PassContext) -> None:
-        while self._timers and self._timers[0][0] <= ctx.now_ns:
-            at_ns, item = heapq.heappop(self._timers)
-            if self._next_ns_by_item.get(item) == at_ns:
-                del self._next_ns_by_item[item]
-                self._dirty[item] = None
+        self._dirty |= dict.fromkeys(self._timers.pop_due(ctx.now_ns))
         for item in list(islice(chain(self._dirty_transfers, self._dirty), _DECISIONS_PER_PASS)):
             self._dirty_transfers.pop(item, None)
             self._dirty.pop(item, None)
             if not ctx.quarantine.contains(*item):
                 with ctx.quarantine.guard(*item):
-                    self._set_timer(item, _decide_on(ctx, *item))
-
-    def _set_timer(self, item: RowKey, at_ns: int | None) -> None:
-        if at_ns is None:
-            self._next_ns_by_item.pop(item, None)
-        elif at_ns != self._next_ns_by_item.get(item):
-            self._next_ns_by_item[item] = at_ns
-            heapq.heappush(self._timers, (at_ns, item))
+                    self._timers.set(item, _decide_on(ctx, *item))
 
     def _track_service(self, service: api.Service, view: View) -> None:
         if backup_target_of(current_spec(view, service.id)):

@@ -21,6 +21,7 @@ from swarm.model.networks import (
     predefined_network_of,
 )
 from swarm.model.scale import Scale
+from swarm.model.timers import Wakeups
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import Element, link_device, overlay_mtu
@@ -31,7 +32,6 @@ from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.core.network.stored import StoredNetwork
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.task_messages import Connected
-from swarm.worker.core.timers import Wakeups
 from swarm.worker.runtime.port import TaskNetwork
 
 # After a task ends, the router drops new connections to it for this long. Otherwise clients would
@@ -66,7 +66,7 @@ class NetworkCore:
         # Effects that are waiting for a router update, each with that update's sequence number.
         self._deferred: deque[tuple[int, effects.Effect]] = deque()
         self._leaving_addresses: set[str] = set()
-        self._leaving_ends = Wakeups()
+        self._leaving_ends = Wakeups[str, float]()
         self._watched_id_by_number: dict[int, str] = {}
         self._silent_numbers = frozenset[int]()
         self._out: list[effects.Effect | Connected] = []
@@ -179,7 +179,7 @@ class NetworkCore:
     def take_outputs(self, now: float) -> list[effects.Effect | Connected]:
         """Return pending effects, plus a `Connected` for each task whose network is ready."""
         if self.has_router:
-            while (address := self._leaving_ends.pop_due(now)) is not None:
+            for address in self._leaving_ends.pop_due(now):
                 self._leaving_addresses.discard(address)
             if frozenset(self._leaving_addresses) != self.plan.topology.leaving_addresses:
                 self.plan.set_leaving(self._leaving_addresses)

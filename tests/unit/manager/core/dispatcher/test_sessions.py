@@ -82,7 +82,7 @@ class Manager:
 
     def next_flush(self):
         """Return the time at which the next message is due, if any is."""
-        return self.sessions._next_session()
+        return self.sessions._due.earliest()
 
     def outstanding(self):
         """Return the statuses that haven't been acknowledged yet."""
