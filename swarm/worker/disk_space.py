@@ -16,11 +16,11 @@ from swarm.model.containers import container_name_of
 from swarm.model.limits import FROM_NODE
 from swarm.model.reference import is_demo
 from swarm.model.units import human_size, truncate_id
+from swarm.worker.api.usage import Context, Guard
 from swarm.worker.core import cleanup, disk_items, events
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.images.builders import image_engine
 from swarm.worker.images.node import NodeImages
-from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.builtin_images.probe import PROBE_REFERENCE
 from swarm.worker.runtime.port import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.folders import Folders

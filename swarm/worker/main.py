@@ -45,13 +45,14 @@ from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
+from swarm.worker.api.local_control import LocalControl
+from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.disk_space import DiskNode, DiskSpace
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.node import NodeImages
-from swarm.worker.local_control import LocalControl
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.node import choose_fallback, open_router
@@ -60,7 +61,6 @@ from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeF
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 from swarm.worker.usage import UsageNode, UsageRecorder
 from swarm.worker.volumes.folders import Folders
-from swarm.worker.volumes.serving import VolumeNode
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
 

@@ -15,9 +15,9 @@ from swarm.api.v1.usage_pb2_grpc import UsageNodeServicer
 from swarm.host.disk_usage import read_disks
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import is_folder
+from swarm.worker.api.usage import Context, Guard
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory
-from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, Started, Stats
 from swarm.worker.vitals import measure_memory
 from swarm.worker.volumes.sizes import VolumeSizes

@@ -17,10 +17,10 @@ import pytest
 from swarm import api
 from swarm.images.layout import Layout
 from swarm.model.login import Login
+from swarm.worker.api.images import load_bases
 from swarm.worker.images.buildah import BuildahBuilder
 from swarm.worker.images.builders import Builder
 from swarm.worker.images.fetcher import ImageFetcher
-from swarm.worker.images.serving import load_bases
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.docker.images import DockerImages

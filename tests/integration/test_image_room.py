@@ -33,8 +33,8 @@ from swarm.security.certificates import (
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
+from swarm.worker.api.images import ImageServer
 from swarm.worker.images.fetcher import ImageFetcher
-from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused

@@ -24,9 +24,9 @@ from swarm.security.certificates import (
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
-from swarm.worker.images import serving
+from swarm.worker.api import images as serving
+from swarm.worker.api.images import ImageServer
 from swarm.worker.images.fetcher import ImageFetcher
-from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from tests.support.fake_runtime import FakeRuntime
 

@@ -23,11 +23,11 @@ from swarm.model.networks import join_host_port
 from swarm.model.reference import image_key, is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
+from swarm.worker.api.images import ImageServer
 from swarm.worker.images.buildah import BuildahBuilder, ConnectBuild
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node_builder import NodeBuilder
 from swarm.worker.images.pulled import PulledImages, Puller
-from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.runtime.port import (

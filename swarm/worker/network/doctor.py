@@ -9,11 +9,11 @@ from contextlib import closing
 
 from swarm import api
 from swarm.api.v1.network_pb2_grpc import NetworkNodeServicer
+from swarm.worker.api.usage import Context, Guard
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.ruleset import find_forward_faults, suggest_opening
-from swarm.worker.measuring import Context, Guard
 from swarm.worker.network.kernel.programs import run_program
 from swarm.worker.network.probes import Prober
 from swarm.worker.network.router import Router

@@ -13,13 +13,13 @@ from typing import Any
 from swarm import api
 from swarm.images.layout import Layout
 from swarm.security.certificates import KeyPair, Role, create_root
+from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity
 from swarm.worker.volumes.folders import Folders
-from swarm.worker.volumes.serving import VolumeNode
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
 from tests.support.image_node import a_node_bundle

@@ -22,12 +22,12 @@ from swarm.security.certificates import (
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import issue_ticket
 from swarm.security.tls import node_channel
+from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.disk_space import DiskNode
 from swarm.worker.images.fetcher import TICKET
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.port import RuntimeFailed
 from swarm.worker.usage import UsageNode
-from swarm.worker.volumes.serving import VolumeNode
 from tests.support.fake_runtime import FakeRuntime
 from tests.support.image_node import a_node_bundle
 

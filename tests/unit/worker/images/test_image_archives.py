@@ -17,8 +17,8 @@ import pytest
 
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.model.manifests import INDEX_TYPES
+from swarm.worker.api.images import piece_to_send
 from swarm.worker.images.archive import load_archive, name_loaded, save_archives
-from swarm.worker.images.serving import piece_to_send
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive
 from swarm.worker.runtime.port import RuntimeRefused

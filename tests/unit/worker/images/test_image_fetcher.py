@@ -31,11 +31,11 @@ from swarm.security.certificates import (
 from swarm.security.errors import AccessDenied
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_channel
-from swarm.worker.images import serving
+from swarm.worker.api import images as serving
+from swarm.worker.api.images import ImageServer
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.pulled import PulledImages
-from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import RuntimeFailed
 from tests.support.fake_runtime import FakeRuntime

@@ -42,7 +42,9 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Peer, authorize, peer_from_auth_context
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import limit_strangers, node_server_credentials
-from swarm.worker.contents import ContainerNode
+from swarm.worker.api.containers import ContainerNode
+from swarm.worker.api.usage import Guard, TaskNode
+from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.builders import Builder
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
@@ -52,12 +54,10 @@ from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
 from swarm.worker.images.resolver import Resolver
 from swarm.worker.images.store import ImageStore
-from swarm.worker.measuring import Guard, TaskNode
 from swarm.worker.network.doctor import Doctor, NetworkNode
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import PathNotFound, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.serving import VolumeNode
 
 log = logging.getLogger(__name__)
 

@@ -26,11 +26,11 @@ from swarm.model.tasks import container_name_of, is_desired_running
 from swarm.model.units import ellipsis
 from swarm.security.roles import Peer, local_peer
 from swarm.worker.agent import error_text
+from swarm.worker.api.containers import list_processes
+from swarm.worker.api.usage import Context, TaskNode
 from swarm.worker.attach import Call, execute
-from swarm.worker.contents import list_processes
 from swarm.worker.core.task import Phase, TaskStateMachine
 from swarm.worker.logs import send_logs
-from swarm.worker.measuring import Context, TaskNode
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
 _STATS_INTERVAL_S = 1.0  # Docker measures this often.

@@ -10,7 +10,7 @@ from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer
 from swarm.host.disk import FatalDiskError
 from swarm.host.uninterrupted import uninterrupted
-from swarm.worker.measuring import Context, Guard
+from swarm.worker.api.usage import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.sizes import VolumeSizes

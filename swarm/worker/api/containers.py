@@ -7,9 +7,9 @@ from contextlib import aclosing
 
 from swarm import api
 from swarm.api.v1.container_pb2_grpc import ContainerNodeServicer
+from swarm.worker.api.usage import Context, Guard
 from swarm.worker.images.commit import commit_container
 from swarm.worker.images.store import ImageStore
-from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime
 
 
