@@ -88,6 +88,7 @@ class AgentDependencies:
     localhost_lock: str = ""
     docker_socket: TaskDockerSocket | None = None
     steps: Steps | None = None
+    trust_managers: Callable[[frozenset[str]], None] = lambda _node_ids: None
 
 
 class Agent:
@@ -105,6 +106,7 @@ class Agent:
         self._build_networks = dependencies.build_networks
         self._docker_socket = dependencies.docker_socket
         self._steps = dependencies.steps
+        self._trust_managers = dependencies.trust_managers
         self._notify = report
         self._loop = asyncio.get_running_loop()
         self._disk = ThreadPoolExecutor(1, "agent-database")
@@ -205,8 +207,7 @@ class Agent:
             case effects.ReadLogs(subscription_id=subscription_id):
                 self._spawn("logs", subscription_id, self._read_logs(effect))
             case effects.TrustManagers(node_ids):
-                if self._images is not None:
-                    self._images.server.trust_managers(node_ids)
+                self._trust_managers(node_ids)
             case effects.StopLogs(subscription_id):
                 self._cancel_work("logs", subscription_id)
             case effects.Attach(request=request):

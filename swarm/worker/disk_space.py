@@ -9,14 +9,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from swarm import api
-from swarm.api.v1.disk_pb2_grpc import DiskNodeServicer
 from swarm.host.disk_usage import read_disks
-from swarm.host.uninterrupted import uninterrupted
 from swarm.model.containers import container_name_of
 from swarm.model.limits import FROM_NODE
 from swarm.model.reference import is_demo
 from swarm.model.units import human_size, truncate_id
-from swarm.worker.api.usage import Context, Guard
 from swarm.worker.core import cleanup, disk_items, events
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.images.builders import image_engine
@@ -190,21 +187,6 @@ class DiskSpace:
                 gone, engine_freed = await self._engine.remove_added(in_engine)
                 return [*removed, *gone], freed + engine_freed
         return removed, freed
-
-
-class DiskNode(DiskNodeServicer):
-    def __init__(self, space: DiskSpace, guard: Guard) -> None:
-        self._space = space
-        self._guard = guard
-
-    async def Measure(self, request: api.DiskUsageRequest, context: Context) -> api.NodeDiskUsage:  # type: ignore[override]
-        async with self._guard(context, "DiskNode", "Measure"):
-            return await self._space.measure()
-
-    async def Prune(self, request: api.PruneNodeRequest, context: Context) -> api.PruneNodeResponse:  # type: ignore[override]
-        async with self._guard(context, "DiskNode", "Prune"):
-            freed = await uninterrupted(self._space.prune(request))
-            return api.PruneNodeResponse(reclaimed_bytes=freed)
 
 
 def _is_builtin(reference: str) -> bool:

@@ -20,7 +20,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field, fields, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -39,18 +38,27 @@ from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
+from swarm.model.networks import join_host_port
 from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
+from swarm.worker.api.containers import ContainerNode
+from swarm.worker.api.disks import DiskNode
+from swarm.worker.api.guard import Guard
+from swarm.worker.api.image_peers import ImagePeer
+from swarm.worker.api.images import ImageNode
 from swarm.worker.api.local_control import LocalControl
+from swarm.worker.api.networks import NetworkNode
+from swarm.worker.api.server import AgentServer, Service
+from swarm.worker.api.usage import TaskNode, UsageNode
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
-from swarm.worker.disk_space import DiskNode, DiskSpace
+from swarm.worker.disk_space import DiskSpace
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.node import NodeImages
 from swarm.worker.network.builds import BuildNetworks
@@ -59,7 +67,7 @@ from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
-from swarm.worker.usage import UsageNode, UsageRecorder
+from swarm.worker.usage import UsageRecorder
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
@@ -183,6 +191,7 @@ class Process:
         self._end = asyncio.Event()
         self._agent: Agent | None = None
         self._images: NodeImages | None = None
+        self._server_address = ""
         self._identity = Identity(config.cluster_id, config.node_id, config.is_local)
         self._router: Router | None = None
         self._path_without_router = api.DataPath()
@@ -241,59 +250,69 @@ class Process:
         self, choice: Choice, database: Database, layout: Layout, stdin: asyncio.StreamReader
     ) -> None:
         config = self._config
+        runtime, state = choice.runtime, Path(config.state_dir)
         self._choice = choice
         reason = _runtime_reason(config.runtime, choice)
-        self._events.write_event(event="runtime", name=choice.runtime.name, reason=reason)
-        folders = Folders(choice.runtime, self._identity)
+        self._events.write_event(event="runtime", name=runtime.name, reason=reason)
+        folders = Folders(runtime, self._identity)
         await folders.finish_installs()
-        volumes = await choice.runtime.volumes.on_disk()
+        volumes = await runtime.volumes.on_disk()
         core = AgentCore(
             config.node_id, random.Random(), AgentConfig(parallel_prepares=IMAGES_AWAITED)
         )
         builds = self._router and BuildNetworks(self._identity, self._router, self._deliver_event)
         images = self._images = NodeImages(
             layout,
-            config.cluster_id,
             config.node_id,
-            choice.runtime,
+            runtime,
             lambda: self._bundle,
             self._images_changed,
-            Doctor(self._router, core.network.plan, self._request_repair) if self._router else None,
             builds.connect_build if builds else None,
         )
         images.managers = lambda: core.managers
         images.insecure.entries = config.insecure_registries
-        disk = DiskSpace(
-            Path(config.state_dir), choice.runtime, images, folders, core.tasks, self._deliver_event
-        )
-        images.server.serve_disk(partial(DiskNode, disk))
-        sizes = VolumeSizes(choice.runtime.volumes)
-        usage = UsageRecorder(Path(config.state_dir), choice.runtime, sizes, core.tasks)
-        images.server.serve_usage(partial(UsageNode, usage))
-        steps = self._serve_volumes(choice.runtime, folders, sizes, images)
-        image_port = await images.start(config.listen_host, config.advertise_host)
+        disk = DiskSpace(state, runtime, images, folders, core.tasks, self._deliver_event)
+        sizes = VolumeSizes(runtime.volumes)
+        usage = UsageRecorder(state, runtime, sizes, core.tasks)
+        steps = self._create_steps(runtime, folders, images)
+        guard = Guard(config.cluster_id, lambda: self._bundle)
+        services: list[Service] = [
+            ContainerNode(runtime, images.store),
+            DiskNode(disk),
+            ImageNode(runtime, images),
+            ImagePeer(runtime, images.store, guard),
+            TaskNode(runtime),
+            UsageNode(usage),
+            VolumeNode(runtime, steps, sizes, self._rescan_volumes, guard),
+        ]
+        if self._router:
+            doctor = Doctor(self._router, core.network.plan, self._request_repair)
+            services.append(NetworkNode(doctor))
+        server = AgentServer(guard, lambda: self._bundle, *services)
+        await images.start()
+        port = await server.start(config.listen_host)
+        self._server_address = join_host_port(config.advertise_host, port)
         dependencies = AgentDependencies(
             node_id=config.node_id,
-            runtime=choice.runtime,
+            runtime=runtime,
             database=database,
             open_channel=lambda address: manager_channel(address, self._bundle, CHANNEL_OPTIONS),
             listen_host=config.listen_host,
             advertise_host=config.advertise_host,
             # Docker pulls the image while it prepares a task. Let it prepare many tasks at a time,
             # so that one slow registry doesn't hold up the rest.
-            parallel_prepares=IMAGES_AWAITED
-            if choice.runtime.capabilities.has_engine
-            else PREPARES_MAX,
+            parallel_prepares=IMAGES_AWAITED if runtime.capabilities.has_engine else PREPARES_MAX,
             images=images,
             router=self._router,
             build_networks=builds,
             docker_socket=TaskDockerSocket(
-                Path(config.state_dir),
+                state,
                 {Access(key): Path(path) for key, path in config.docker_sockets.items()},
-                runs_containers=choice.runtime.capabilities.runs_containers,
+                runs_containers=runtime.capabilities.runs_containers,
             ),
             localhost_lock=config.localhost_lock,
             steps=steps,
+            trust_managers=guard.trust_managers,
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
@@ -303,16 +322,16 @@ class Process:
         control = LocalControl(  # pyright: ignore[reportAbstractUsage]
             core.tasks,
             core.network.list_networks,
-            choice.runtime,
+            runtime,
             lambda: api.Node(id=config.node_id, description=self._describe_node()),
         )
         background.spawn(disk.watch(lambda: self._config.clean_disk_above))
         background.spawn(usage.run())
-        background.spawn(control.serve(Path(config.state_dir)))
+        background.spawn(control.serve(state))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics
 
-            background.spawn(AgentMetrics(core.tasks, choice.runtime).serve(Path(config.state_dir)))
+            background.spawn(AgentMetrics(core.tasks, runtime).serve(state))
         commands = asyncio.create_task(self._read_commands(stdin))
         try:
             agent.deliver(
@@ -322,7 +341,7 @@ class Process:
                     certificate_role=_node_role(self._bundle),
                     description=description,
                     address=config.advertise_host,
-                    grpc_ports=(config.node_port, image_port),
+                    grpc_ports=(config.node_port, port),
                 )
             )
             agent.watch_conditions()
@@ -333,10 +352,9 @@ class Process:
             await background.cancel()
             await agent.close()
             await images.close()
+            await server.stop()
 
-    def _serve_volumes(
-        self, runtime: Runtime, folders: Folders, sizes: VolumeSizes, images: NodeImages
-    ) -> Steps:
+    def _create_steps(self, runtime: Runtime, folders: Folders, images: NodeImages) -> Steps:
         dependencies = StepDependencies(
             runtime=runtime,
             folders=folders,
@@ -348,10 +366,10 @@ class Process:
             fetch_image=images.fetch_image,
             deliver=self._deliver_event,
         )
-        steps = Steps(dependencies)
-        rescan = partial(self._deliver_event, events.VolumesRemoved())
-        images.server.serve_volumes(partial(VolumeNode, runtime, steps, sizes, rescan))
-        return steps
+        return Steps(dependencies)
+
+    def _rescan_volumes(self) -> None:
+        self._deliver_event(events.VolumesRemoved())
 
     def _images_changed(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))
@@ -368,7 +386,8 @@ class Process:
         description = describe(self._config, self._choice)
         description.root_ids.extend(self._bundle.root_ids)
         if self._images is not None:
-            description.images.CopyFrom(self._images.reported)
+            description.images.address = self._server_address
+            description.images.digests.extend(self._images.store.pinned_digests())
         description.data_path.CopyFrom(
             self._router.data_path if self._router else self._path_without_router
         )

@@ -1,4 +1,4 @@
-"""Record the last hour of this node's resource usage, and report it to managers (decision 71)."""
+"""Record the last hour of this node's resource usage (decision 71)."""
 
 from __future__ import annotations
 
@@ -11,11 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm import api
-from swarm.api.v1.usage_pb2_grpc import UsageNodeServicer
 from swarm.host.disk_usage import read_disks
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import is_folder
-from swarm.worker.api.usage import Context, Guard
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, Started, Stats
@@ -86,16 +84,6 @@ class UsageRecorder:
                 names_by_service.setdefault(machine.task.service_id, set()).update(names)
         sizes = await self._volume_sizes.measure(set[str]().union(*names_by_service.values()))
         return {key: sum(sizes[name] for name in names) for key, names in names_by_service.items()}
-
-
-class UsageNode(UsageNodeServicer):
-    def __init__(self, recorder: UsageRecorder, guard: Guard) -> None:
-        self._recorder = recorder
-        self._guard = guard
-
-    async def Report(self, request: api.NodeUsageRequest, context: Context) -> api.NodeUsage:  # type: ignore[override]
-        async with self._guard(context, "UsageNode", "Report"):
-            return self._recorder.report()
 
 
 def _to_reading(task: api.Task, started: Started, stats: Stats | None) -> TaskReading:

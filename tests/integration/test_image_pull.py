@@ -63,7 +63,7 @@ async def test_pull_stores_images_and_explains_failures(registry: str, tmp_path:
 async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: Path) -> None:
     layout, bundle = Layout(tmp_path / "images"), a_bundle()
     runtime = OciRuntime(Identity("cluster", "node"), tmp_path / "oci", layout=layout)
-    images = NodeImages(layout, "cluster", "node", runtime, lambda: bundle, lambda: None)
+    images = NodeImages(layout, "node", runtime, lambda: bundle, lambda: None)
     asked: list[str] = []
 
     async def find(wanted: api.FindImageRequest) -> api.FindImageResponse:
@@ -107,7 +107,7 @@ async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: P
     assert await provided(by_digest) == pinned
     assert len(Registry.asked) == seen
     assert asked[:2] == ["built/here:1", name]
-    assert images.reported.digests == [built.id]
+    assert images.store.pinned_digests() == [built.id]
 
 
 async def test_untagged_name_is_loaded_into_an_engine_with_a_tag(tmp_path: Path) -> None:
@@ -122,7 +122,7 @@ async def test_untagged_name_is_loaded_into_an_engine_with_a_tag(tmp_path: Path)
                 tags.extend(json.load(saved.extractfile("manifest.json"))[0]["RepoTags"])
 
     layout = Layout(tmp_path / "images")
-    images = NodeImages(layout, "cluster", "node", FakeRuntime(), a_bundle, lambda: None)
+    images = NodeImages(layout, "node", FakeRuntime(), a_bundle, lambda: None)
     await write_demo_image(tmp_path / "built.tar", "app:latest")
     (built,) = await images.store.load(tmp_path / "built.tar")
     await images.load_into(Engine(), "app", built.id)

@@ -33,8 +33,11 @@ from swarm.security.certificates import (
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
-from swarm.worker.api.images import ImageServer
+from swarm.worker.api.guard import Guard
+from swarm.worker.api.images import ImageNode
+from swarm.worker.api.server import AgentServer
 from swarm.worker.images.fetcher import ImageFetcher
+from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
@@ -146,8 +149,9 @@ async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
         now=datetime.now(UTC),
     )  # fmt: skip
     bundle = NodeBundle(request.key_pem, certificate, root.certificate_pem)
-    fetcher = ImageFetcher(store, node_id, nobody, unasked)
-    server = ImageServer(store, fetcher, FakeRuntime(), "cluster", lambda: bundle)
+    images = NodeImages(store.layout, node_id, FakeRuntime(), lambda: bundle, lambda: None)
+    guard = Guard("cluster", lambda: bundle)
+    server = AgentServer(guard, lambda: bundle, ImageNode(FakeRuntime(), images))
     sent = 0
 
     async def requests() -> AsyncIterator[api.LoadImageRequest]:
@@ -169,10 +173,6 @@ async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
     assert "no room for the image archive" in (refused.value.details() or "")
     assert sent < 200
     assert files(store.layout.directory) == []
-
-
-async def nobody(digest: str) -> api.FindImageResponse:
-    raise AssertionError(digest)
 
 
 async def test_archive_that_expands_past_the_disk_leaves_nothing(

@@ -21,6 +21,9 @@ from swarm.model.login import Login
 from swarm.model.reference import image_key
 from swarm.security.certificates import Role, create_root
 from swarm.security.tickets import issue_ticket
+from swarm.worker.api.guard import Guard
+from swarm.worker.api.image_peers import ImagePeer
+from swarm.worker.api.server import AgentServer
 from swarm.worker.images.fetcher import UnknownImage
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
@@ -45,6 +48,7 @@ class Node(NodeImages):
 
     peers: tuple[api.ImagePeerAddress, ...] = ()
     allowed = ""
+    port = 0
 
     def __init__(self, folder: Path, root, docker: Path | None) -> None:
         self.id, bundle = a_node_bundle(root)
@@ -54,8 +58,10 @@ class Node(NodeImages):
             if docker
             else OciRuntime(identity, folder / "oci", layout=layout)
         )
-        super().__init__(layout, "cluster", self.id, self.runtime, lambda: bundle, lambda: None)
-        self.server.trust_managers([_MANAGER_ID])
+        super().__init__(layout, self.id, self.runtime, lambda: bundle, lambda: None)
+        guard = Guard("cluster", lambda: bundle)
+        guard.trust_managers([_MANAGER_ID])
+        self.server = AgentServer(guard, lambda: bundle, ImagePeer(self.runtime, self.store, guard))
 
     async def _find_image(self, wanted: api.FindImageRequest) -> api.FindImageResponse:
         if not wanted.pulled_reference:
@@ -65,7 +71,7 @@ class Node(NodeImages):
         return api.FindImageResponse(peers=self.peers, ticket=ticket)
 
     def as_peer(self, *, is_manager: bool = False) -> api.ImagePeerAddress:
-        address = self.reported.address
+        address = f"127.0.0.1:{self.port}"
         return api.ImagePeerAddress(node_id=self.id, address=address, is_manager=is_manager)
 
     async def unpack(self, reference: str) -> None:
@@ -90,7 +96,9 @@ async def start_node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIte
         node = Node(tmp_path / secrets.token_hex(4), root, docker)
         stack.push_async_callback(node.runtime.close)
         stack.push_async_callback(node.close)
-        await node.start("127.0.0.1", "127.0.0.1")
+        stack.push_async_callback(node.server.stop)
+        await node.start()
+        node.port = await node.server.start("127.0.0.1")
         return node
 
     async with AsyncExitStack() as stack:

@@ -243,7 +243,7 @@ async def test_sender_names_a_peer_that_is_gone(nodes: StepNodes, monkeypatch: p
     monkeypatch.setattr(pipe, "ACCEPT_TIMEOUT_S", 1.0)
     old, new = await nodes.add("old"), await nodes.add("new")
     await old.create_volume("data")
-    await new.images.server.stop()
+    await new.server.stop()
     assert "Node new can't be reached" in await old.run(DATA, send={"to": new.address})
 
 
@@ -321,7 +321,7 @@ async def test_sftp_reaches_only_its_repository(nodes: StepNodes):
     assert (await raw.ask_sftp(mkdir, b"/repository/../a", tail=bytes(4)))[5:9] != success
     assert (await raw.ask_sftp(symlink, b"/etc", b"/repository/link"))[5:9] != success
     # A former manager loses its open pipe, and gets no other.
-    node.images.server.trust_managers([])
+    node.guard.trust_managers([])
     with pytest.raises(grpc.aio.AioRpcError):
         await raw.read_end()
     assert await raw.open(repository={"target_name": "t"}) == grpc.StatusCode.NOT_FOUND

@@ -24,8 +24,10 @@ from swarm.security.certificates import (
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
-from swarm.worker.api import images as serving
-from swarm.worker.api.images import ImageServer
+from swarm.worker.api import image_peers
+from swarm.worker.api.guard import Guard
+from swarm.worker.api.image_peers import ImagePeer
+from swarm.worker.api.server import AgentServer
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.store import ImageStore
 from tests.support.fake_runtime import FakeRuntime
@@ -48,14 +50,14 @@ def say(**line: object) -> None:
 
 def lie() -> None:
     """Make this node flip one bit in every piece of an image that it serves."""
-    right = serving.piece_to_send
+    right = image_peers.piece_to_send
 
     def wrong(store: ImageStore, blob: str, number: int) -> bytes:
         data = bytearray(right(store, blob, number) or b"")
         data[len(data) // 2] ^= 1
         return bytes(data)
 
-    serving.piece_to_send = wrong
+    image_peers.piece_to_send = wrong
 
 
 async def main() -> None:
@@ -77,8 +79,9 @@ async def main() -> None:
     fetcher = ImageFetcher(
         store, settings["node_id"], find, lambda address, node: node_channel(address, node, bundle)
     )
-    server = ImageServer(store, fetcher, FakeRuntime(), settings["cluster_id"], lambda: bundle)
-    server.trust_managers([settings["manager_id"]])
+    guard = Guard(settings["cluster_id"], lambda: bundle)
+    guard.trust_managers([settings["manager_id"]])
+    server = AgentServer(guard, lambda: bundle, ImagePeer(FakeRuntime(), store, guard))
     port = await server.start(settings["host"])
     images = await store.load(Path(settings["archive"])) if settings["archive"] else []
     say(port=port, image=images[0].SerializeToString().hex() if images else "")

@@ -6,73 +6,71 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 from swarm import api
-from swarm.api.v1.container_pb2_grpc import ContainerNodeServicer
-from swarm.worker.api.usage import Context, Guard
+from swarm.api.v1.container_pb2_grpc import (
+    ContainerNodeServicer,
+    add_ContainerNodeServicer_to_server,
+)
+from swarm.worker.api.guard import Context
 from swarm.worker.images.commit import commit_container
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import Runtime
 
 
 class ContainerNode(ContainerNodeServicer):
-    def __init__(self, runtime: Runtime, store: ImageStore, guard: Guard) -> None:
+    add_to_server = add_ContainerNodeServicer_to_server
+
+    def __init__(self, runtime: Runtime, store: ImageStore) -> None:
         self._runtime = runtime
         self._store = store
-        self._guard = guard
 
     async def ReadFiles(  # type: ignore[override]
         self, request: api.ReadFilesRequest, context: Context
     ) -> AsyncIterator[api.ReadFilesResponse]:
-        async with self._guard(context, "ContainerNode", "ReadFiles"):
-            contents = await self._runtime.contents(request.task_id)
-            reading = contents.read_files(request.path, stat_only=request.stat_only)
-            async with aclosing(reading):
-                async for piece in reading:
-                    yield piece
+        contents = await self._runtime.contents(request.task_id)
+        reading = contents.read_files(request.path, stat_only=request.stat_only)
+        async with aclosing(reading):
+            async for piece in reading:
+                yield piece
 
     async def WriteFiles(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.WriteFilesRequest], context: Context
     ) -> api.WriteFilesResponse:
-        async with self._guard(context, "ContainerNode", "WriteFiles"):
-            first = await anext(request_iterator, api.WriteFilesRequest())
+        first = await anext(request_iterator, api.WriteFilesRequest())
 
-            async def archive() -> AsyncIterator[bytes]:
-                yield first.data
-                async for request in request_iterator:
-                    yield request.data
+        async def archive() -> AsyncIterator[bytes]:
+            yield first.data
+            async for request in request_iterator:
+                yield request.data
 
-            contents = await self._runtime.contents(first.task_id)
-            await contents.write_files(first.path, archive())
-            return api.WriteFilesResponse()
+        contents = await self._runtime.contents(first.task_id)
+        await contents.write_files(first.path, archive())
+        return api.WriteFilesResponse()
 
     async def ReadRoot(  # type: ignore[override]
         self, request: api.ReadRootRequest, context: Context
     ) -> AsyncIterator[api.ReadRootResponse]:
-        async with self._guard(context, "ContainerNode", "ReadRoot"):
-            contents = await self._runtime.contents(request.task_id)
-            async with aclosing(contents.read_root(list_changes=request.list_changes)) as chunks:
-                async for data in chunks:
-                    yield api.ReadRootResponse(data=data)
+        contents = await self._runtime.contents(request.task_id)
+        async with aclosing(contents.read_root(list_changes=request.list_changes)) as chunks:
+            async for data in chunks:
+                yield api.ReadRootResponse(data=data)
 
     async def CommitContainer(  # type: ignore[override]
         self, request: api.CommitContainerRequest, context: Context
     ) -> api.CommitContainerResponse:
-        async with self._guard(context, "ContainerNode", "CommitContainer"):
-            contents = await self._runtime.contents(request.task_id)
-            image = await commit_container(self._store, contents, request)
-            return api.CommitContainerResponse(image=image)
+        contents = await self._runtime.contents(request.task_id)
+        image = await commit_container(self._store, contents, request)
+        return api.CommitContainerResponse(image=image)
 
     async def ListProcesses(  # type: ignore[override]
         self, request: api.ListProcessesRequest, context: Context
     ) -> api.ListProcessesResponse:
-        async with self._guard(context, "ContainerNode", "ListProcesses"):
-            return await list_processes(self._runtime, request)
+        return await list_processes(self._runtime, request)
 
     async def KillContainer(  # type: ignore[override]
         self, request: api.KillContainerRequest, context: Context
     ) -> api.KillContainerResponse:
-        async with self._guard(context, "ContainerNode", "KillContainer"):
-            await self._runtime.signal(request.task_id, request.signal)
-            return api.KillContainerResponse()
+        await self._runtime.signal(request.task_id, request.signal)
+        return api.KillContainerResponse()
 
 
 async def list_processes(

@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, NoReturn, cast
+from typing import NoReturn, cast
 
 import grpc.aio
 
@@ -24,10 +24,10 @@ from swarm.model.local_calls import CONTROL_SOCKET
 from swarm.model.networks import predefined_networks
 from swarm.model.tasks import container_name_of, is_desired_running
 from swarm.model.units import ellipsis
-from swarm.security.roles import Peer, local_peer
 from swarm.worker.agent import error_text
 from swarm.worker.api.containers import list_processes
-from swarm.worker.api.usage import Context, TaskNode
+from swarm.worker.api.guard import Context
+from swarm.worker.api.usage import TaskNode
 from swarm.worker.attach import Call, execute
 from swarm.worker.core.task import Phase, TaskStateMachine
 from swarm.worker.logs import send_logs
@@ -157,11 +157,12 @@ class LocalControl(ControlServicer):
     async def Stats(
         self, request: api.StatsRequest, context: Context
     ) -> AsyncIterator[api.StatsResponse]:
-        node = TaskNode(self._runtime, _report_runtime_errors)
+        node = TaskNode(self._runtime)
         while machines := await self._find_machines(request.references, context):
             answer = api.StatsResponse()
             if running := [machine.id for machine in machines if machine.running]:
-                measured = await node.Measure(api.MeasureRequest(task_ids=running), context)
+                async with _report_runtime_errors(context):
+                    measured = await node.Measure(api.MeasureRequest(task_ids=running), context)
                 answer.tasks.extend(measured.tasks)
             yield answer
             await asyncio.sleep(_STATS_INTERVAL_S)
@@ -247,9 +248,9 @@ class _IncomingCall:
 
 
 @asynccontextmanager
-async def _report_runtime_errors(context: Context, *_: Any) -> AsyncGenerator[Peer]:
+async def _report_runtime_errors(context: Context) -> AsyncGenerator[None]:
     try:
-        yield local_peer()
+        yield
     except (RuntimeFailed, RuntimeRefused) as error:
         await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
 

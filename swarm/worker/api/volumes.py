@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+import grpc.aio
+
 from swarm import api
-from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer
-from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer
+from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer, add_VolumePeerServicer_to_server
+from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer, add_VolumeNodeServicer_to_server
 from swarm.host.disk import FatalDiskError
 from swarm.host.uninterrupted import uninterrupted
-from swarm.worker.api.usage import Context, Guard
+from swarm.worker.api.guard import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.sizes import VolumeSizes
@@ -34,52 +36,49 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
         self._rescan = rescan
         self._guard = guard
 
+    def add_to_server(self, server: grpc.aio.Server) -> None:
+        add_VolumeNodeServicer_to_server(self, server)
+        add_VolumePeerServicer_to_server(self, server)
+
     async def List(  # type: ignore[override]
         self, request: api.NodeVolumesRequest, context: Context
     ) -> api.NodeVolumesResponse:
-        async with self._guard(context, "VolumeNode", "List"):
-            # A user may deploy right after `volume ls`, and the scheduler needs the same list.
-            self._rescan()
-            volumes = await self._runtime.volumes.list()
-            self._sizes.fill_sizes(volumes)
-            return api.NodeVolumesResponse(
-                volumes=volumes, kept=await self._steps.folders.list_kept()
-            )
+        # A user may deploy right after `volume ls`, and the scheduler needs the same list.
+        self._rescan()
+        volumes = await self._runtime.volumes.list()
+        self._sizes.fill_sizes(volumes)
+        return api.NodeVolumesResponse(volumes=volumes, kept=await self._steps.folders.list_kept())
 
     async def Remove(  # type: ignore[override]
         self, request: api.RemoveNodeVolumesRequest, context: Context
     ) -> api.RemoveNodeVolumesResponse:
-        async with self._guard(context, "VolumeNode", "Remove"):
-            volumes, folders = self._runtime.volumes, self._steps.folders
-            try:
-                removals = await asyncio.gather(
-                    *(_try_removal(name, volumes.remove(name)) for name in request.names),
-                    *(
-                        _try_removal(key, uninterrupted(folders.remove_kept(key)))
-                        for key in request.kept_ids
-                    ),
-                )
-            finally:  # Notify the agent of removed volumes even if the gRPC call timed out.
-                self._rescan()
-            return api.RemoveNodeVolumesResponse(removals=removals)
+        volumes, folders = self._runtime.volumes, self._steps.folders
+        try:
+            removals = await asyncio.gather(
+                *(_try_removal(name, volumes.remove(name)) for name in request.names),
+                *(
+                    _try_removal(key, uninterrupted(folders.remove_kept(key)))
+                    for key in request.kept_ids
+                ),
+            )
+        finally:  # Notify the agent of removed volumes even if the gRPC call timed out.
+            self._rescan()
+        return api.RemoveNodeVolumesResponse(removals=removals)
 
     async def Progress(  # type: ignore[override]
         self, request: api.NodeProgressRequest, context: Context
     ) -> api.NodeProgressResponse:
-        async with self._guard(context, "VolumeNode", "Progress"):
-            return api.NodeProgressResponse(transfers=self._steps.list_progress())
+        return api.NodeProgressResponse(transfers=self._steps.list_progress())
 
     async def ReadRepository(  # type: ignore[override]
         self, request: api.ReadRepositoryRequest, context: Context
     ) -> api.ReadRepositoryResponse:
-        async with self._guard(context, "VolumeNode", "ReadRepository"):
-            return api.ReadRepositoryResponse(backups=await self._steps.read_repository(request))
+        return api.ReadRepositoryResponse(backups=await self._steps.read_repository(request))
 
     async def Pipe(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.PipeRequest], context: Context
     ) -> None:
-        async with self._guard(context, "VolumePeer", "Pipe") as caller:
-            await self._steps.receiver.serve_pipe(caller, context)
+        await self._steps.receiver.serve_pipe(self._guard.identify_caller(context), context)
 
 
 async def _try_removal(name: str, removal: Awaitable[int | None]) -> api.VolumeRemoval:

@@ -1,4 +1,4 @@
-"""Store, serve and download the cluster's images on one node."""
+"""Store and download the cluster's images on one node."""
 
 from __future__ import annotations
 
@@ -19,17 +19,14 @@ from swarm.host.background import Background
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.model.limits import IMAGE_RELEASE_KEYS_MAX
-from swarm.model.networks import join_host_port
 from swarm.model.reference import image_key, is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
-from swarm.worker.api.images import ImageServer
 from swarm.worker.images.buildah import BuildahBuilder, ConnectBuild
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node_builder import NodeBuilder
 from swarm.worker.images.pulled import PulledImages, Puller
 from swarm.worker.images.store import ImageStore
-from swarm.worker.network.doctor import Doctor
 from swarm.worker.runtime.port import (
     Images,
     LocalImage,
@@ -57,19 +54,16 @@ _REPLICA_FETCHES_MAX = 4
 class NodeImages:
     """Provides images for this node's tasks, and stores image replicas assigned by managers.
 
-    `changed` is called when the node's image status changes. The image server also exposes the
-    `doctor` diagnostics to managers.
+    `changed` is called when the node's image status changes.
     """
 
     def __init__(
         self,
         layout: Layout,
-        cluster_id: str,
         node_id: str,
         runtime: Runtime,
         bundle: Callable[[], NodeBundle],
         changed: Callable[[], None],
-        doctor: Doctor | None = None,
         connect_build: ConnectBuild | None = None,
     ) -> None:
         self.managers: Callable[[], list[str]] = list
@@ -78,7 +72,7 @@ class NodeImages:
         self._to_keep: Sequence[str] = ()
         self._bundle = bundle
         self._runtime = runtime
-        self._fetcher = ImageFetcher(
+        self.fetcher = ImageFetcher(
             self.store,
             node_id,
             lambda digest: self._find_image(api.FindImageRequest(digest=digest)),
@@ -95,17 +89,6 @@ class NodeImages:
             layout.directory.parent / "builder", runtime.oci_program, connect_build, self.insecure
         )
         self.builder = NodeBuilder(runtime, self._buildah)
-        self.server = ImageServer(
-            self.store,
-            self._fetcher,
-            runtime,
-            cluster_id,
-            bundle,
-            doctor,
-            self.builder,
-            self.insecure,
-        )
-        self._address = ""
         self._keeping: dict[str, asyncio.Task[None]] = {}
         self._keeping_turns = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
         self._forgetting: asyncio.Task[None] | None = None
@@ -117,25 +100,17 @@ class NodeImages:
         self._into_engine = asyncio.Lock()
         self._recording = Background()
 
-    async def start(self, listen_host: str, advertise_host: str) -> int:
-        """Serve images to other nodes and return the port. Raise RuntimeFailed if it can't open."""
+    async def start(self) -> None:
+        """Remove the leftovers of an earlier agent, and start collecting garbage."""
         await asyncio.to_thread(self.store.clear_scratch)
         await self._buildah.remove_leftovers()
         self._ageing = asyncio.create_task(self._collect_garbage())
-        port = await self.server.start(listen_host)
-        self._address = join_host_port(advertise_host, port)
-        return port
 
     async def close(self) -> None:
         for task in [*self._keeping.values(), self._forgetting, self._ageing]:
             if task is not None:
                 task.cancel()
         await self._recording.cancel()
-        await self.server.stop()
-
-    @property
-    def reported(self) -> api.NodeImages:
-        return api.NodeImages(address=self._address, digests=self.store.pinned_digests())
 
     def keep(self, digests: Sequence[str], forget: Sequence[str]) -> None:
         self._to_keep = digests
@@ -160,7 +135,7 @@ class NodeImages:
         while True:
             async with self._keeping_turns:
                 try:
-                    return await self._fetcher.ensure_image(digest)
+                    return await self.fetcher.ensure_image(digest)
                 except UnknownImage:
                     return None  # The image was removed from the cluster in the meantime.
                 except RuntimeFailed as error:
@@ -248,7 +223,7 @@ class NodeImages:
             return await self._from_registry(run)
         try:
             if digest:
-                await self._fetcher.ensure_image(digest)
+                await self.fetcher.ensure_image(digest)
         except UnknownImage:
             digest = ""
         if not digest:

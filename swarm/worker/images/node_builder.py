@@ -16,7 +16,7 @@ from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 class NodeBuilder:
     """The runtime's engine if it has one, and otherwise buildah."""
 
-    def __init__(self, runtime: Runtime, buildah: BuildahBuilder | None = None) -> None:
+    def __init__(self, runtime: Runtime, buildah: BuildahBuilder) -> None:
         self._runtime = runtime
         self._buildah = buildah
         self._builds = 0
@@ -46,11 +46,11 @@ class NodeBuilder:
         """Remove the build cache unless a build is running, and return the bytes freed."""
         builder = image_engine(self._runtime) or self._buildah
         async with self.pause_builds() as is_idle:
-            return await builder.prune_cache(every=every) if builder and is_idle else 0
+            return await builder.prune_cache(every=every) if is_idle else 0
 
     async def measure_folder(self) -> int:
         """Return the bytes that buildah keeps on the disk."""
-        return await asyncio.to_thread(tree_bytes, self._buildah.folder) if self._buildah else 0
+        return await asyncio.to_thread(tree_bytes, self._buildah.folder)
 
     def _choose_builder(self, confined_user_id: str) -> Builder:
         if engine := image_engine(self._runtime):
@@ -62,7 +62,7 @@ class NodeBuilder:
             return engine
         if self._runtime.capabilities.runs_only_demo:
             raise RuntimeFailed(needs_containers_message("build images"))
-        if self._buildah is not None and self._buildah.is_usable():
+        if self._buildah.is_usable():
             self._buildah.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             return self._buildah.of_user(confined_user_id) if confined_user_id else self._buildah
         raise RuntimeFailed(

@@ -8,8 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import closing
 
 from swarm import api
-from swarm.api.v1.network_pb2_grpc import NetworkNodeServicer
-from swarm.worker.api.usage import Context, Guard
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
@@ -143,17 +141,3 @@ class Doctor:
         command = ("ip", "-oneline", "address", "show", "to", self._router.data_path.address)
         words = (await asyncio.to_thread(run_program, *command)).split()
         return words[1] if words else "INTERFACE"
-
-
-class NetworkNode(NetworkNodeServicer):
-    """The gRPC service that lets managers run network diagnostics on this node."""
-
-    def __init__(self, doctor: Doctor, guard: Guard) -> None:
-        self._doctor = doctor
-        self._guard = guard
-
-    async def Examine(  # type: ignore[override]
-        self, request: api.ExamineNetworkRequest, context: Context
-    ) -> api.ExamineNetworkResponse:
-        async with self._guard(context, "NetworkNode", "Examine"):
-            return await self._doctor.examine_node(request.node_ids)

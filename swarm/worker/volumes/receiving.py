@@ -22,7 +22,6 @@ from swarm.images.room import is_disk_full_error
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Peer
-from swarm.worker.api.usage import Context
 from swarm.worker.runtime.oci.root import sync_file_system
 from swarm.worker.volumes import rsync
 from swarm.worker.volumes.folders import Folders, check_name, fingerprint
@@ -33,6 +32,8 @@ from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
 # A caller has this long to name its program, and to hang up after the program's end.
 _CALLER_TIMEOUT_S = 10.0
 _ERROR_BYTES_MAX = 500
+
+_Context = grpc.aio.ServicerContext[api.PipeRequest, api.PipeResponse]
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +72,7 @@ class Receiver:
             del self._permit_by_step_id[step.id]
             await uninterrupted(cancel_and_wait(*permit.programs))
 
-    async def serve_pipe(self, caller: Peer, context: Context) -> None:
+    async def serve_pipe(self, caller: Peer, context: _Context) -> None:
         if self._pipes_by_node_id[caller.node_id] >= PIPES_PER_NODE_MAX:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "Too many pipes are open.")
         self._pipes_by_node_id[caller.node_id] += 1
@@ -80,7 +81,7 @@ class Receiver:
         finally:
             self._pipes_by_node_id -= Counter([caller.node_id])
 
-    async def _accept_pipe(self, caller: Peer, context: Context) -> None:
+    async def _accept_pipe(self, caller: Peer, context: _Context) -> None:
         first = api.PipeRequest()
         with suppress(TimeoutError):
             async with asyncio.timeout(_CALLER_TIMEOUT_S):
@@ -172,7 +173,7 @@ class _Stream:
     the cancellation of its caller.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: _Context) -> None:
         self._context = context
         self._writing: asyncio.Future[None] | None = None
 

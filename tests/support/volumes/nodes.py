@@ -6,13 +6,14 @@ import asyncio
 import secrets
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from swarm import api
 from swarm.images.layout import Layout
 from swarm.security.certificates import KeyPair, Role, create_root
+from swarm.worker.api.guard import Guard
+from swarm.worker.api.server import AgentServer
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages
@@ -41,24 +42,17 @@ class StepNode:
         )
         self.folders = Folders(self.runtime, self.identity)
         self.backups = folder / "backups"
-        self.images = NodeImages(
-            layout, "cluster", self.id, self.runtime, lambda: self.bundle, lambda: None
-        )
+        self.images = NodeImages(layout, self.id, self.runtime, lambda: self.bundle, lambda: None)
         self.steps = Steps(
             StepDependencies(
                 self.runtime, self.folders, self.backups, self.id, folder.name, lambda: self.bundle,
                 self.images.fetch_image, self._on_event,
             )
         )  # fmt: skip
-        self.images.server.serve_volumes(
-            partial(
-                VolumeNode,
-                self.runtime,
-                self.steps,
-                VolumeSizes(self.runtime.volumes),
-                lambda: None,
-            )
-        )
+        self.guard = Guard("cluster", lambda: self.bundle)
+        sizes = VolumeSizes(self.runtime.volumes)
+        service = VolumeNode(self.runtime, self.steps, sizes, lambda: None, self.guard)
+        self.server = AgentServer(self.guard, lambda: self.bundle, service)
         self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
         self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}
 
@@ -103,7 +97,7 @@ class StepNode:
 
     async def close(self) -> None:
         await self.steps.close()
-        await self.images.server.stop()
+        await self.server.stop()
         for found in await self.runtime.list():
             await self.runtime.remove(found.task_id)
         await self.folders.delete_transfers(lambda _: True)
@@ -126,8 +120,8 @@ class StepNodes:
         self._nodes.append(node)
         manager_ids = [one.id for one in self._nodes if one.bundle.identity.role is Role.MANAGER]
         for one in self._nodes:
-            one.images.server.trust_managers(manager_ids)
-        node.address.address = f"127.0.0.1:{await node.images.server.start('127.0.0.1')}"
+            one.guard.trust_managers(manager_ids)
+        node.address.address = f"127.0.0.1:{await node.server.start('127.0.0.1')}"
         return node
 
     async def close(self) -> None:

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,12 +21,18 @@ from swarm.security.certificates import (
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import issue_ticket
 from swarm.security.tls import node_channel
+from swarm.worker.api.containers import ContainerNode
+from swarm.worker.api.disks import DiskNode
+from swarm.worker.api.guard import Guard
+from swarm.worker.api.image_peers import ImagePeer
+from swarm.worker.api.images import ImageNode
+from swarm.worker.api.networks import NetworkNode
+from swarm.worker.api.server import AgentServer
+from swarm.worker.api.usage import TaskNode, UsageNode
 from swarm.worker.api.volumes import VolumeNode
-from swarm.worker.disk_space import DiskNode
 from swarm.worker.images.fetcher import TICKET
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.port import RuntimeFailed
-from swarm.worker.usage import UsageNode
 from tests.support.fake_runtime import FakeRuntime
 from tests.support.image_node import a_node_bundle
 
@@ -76,15 +81,22 @@ class Node:
         self.bundle_by_caller["user"] = a_user_bundle(root)
         own = self.own = self.bundle_by_caller["own manager"]
         runtime, broken = FakeRuntime(), Broken()
-        images = NodeImages(
-            Layout(folder), "cluster", "node", runtime, lambda: own, lambda: None, broken
+        images = NodeImages(Layout(folder), "node", runtime, lambda: own, lambda: None)
+        images.fetcher = broken
+        self.guard = Guard("cluster", lambda: own)
+        self.server = AgentServer(
+            self.guard,
+            lambda: own,
+            ContainerNode(runtime, images.store),
+            DiskNode(broken),
+            ImageNode(runtime, images),
+            ImagePeer(runtime, images.store, self.guard),
+            NetworkNode(broken),
+            TaskNode(runtime),
+            UsageNode(broken),
+            VolumeNode(runtime, broken, broken, lambda: None, self.guard),
         )
-        images._fetcher.ensure_image = lambda digest: broken.ensure_image
-        self.server = images.server
-        self.server.serve_disk(partial(DiskNode, broken))
-        self.server.serve_usage(partial(UsageNode, broken))
-        self.server.serve_volumes(partial(VolumeNode, runtime, broken, broken, lambda: None))
-        self.server.trust_managers([self.bundle_by_caller["other manager"].identity.node_id])
+        self.guard.trust_managers([self.bundle_by_caller["other manager"].identity.node_id])
         self.port = 0
 
     async def is_allowed(self, caller: str, method: str, has_ticket: bool) -> bool:

@@ -17,7 +17,7 @@ import pytest
 
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.model.manifests import INDEX_TYPES
-from swarm.worker.api.images import piece_to_send
+from swarm.worker.api.image_peers import piece_to_send
 from swarm.worker.images.archive import load_archive, name_loaded, save_archives
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive

@@ -12,8 +12,6 @@ import random
 import tarfile
 import threading
 from collections import Counter
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -31,11 +29,12 @@ from swarm.security.certificates import (
 from swarm.security.errors import AccessDenied
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_channel
-from swarm.worker.api import images as serving
-from swarm.worker.api.images import ImageServer
+from swarm.worker.api import image_peers
+from swarm.worker.api.guard import Guard
+from swarm.worker.api.image_peers import ImagePeer
+from swarm.worker.api.server import AgentServer
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node import NodeImages
-from swarm.worker.images.pulled import PulledImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import RuntimeFailed
 from tests.support.fake_runtime import FakeRuntime
@@ -94,13 +93,13 @@ class Peers:
         self.ours = ImageStore(Layout(folder / "ours"))
         self.images: dict[str, api.Image] = {}
         self.reads: Counter[str] = Counter()
-        read = serving.read_piece
+        read = image_peers.read_piece
 
         def counted(path: Path, number: int) -> bytes:
             self.reads[path.name] += 1
             return read(path, number)
 
-        monkeypatch.setattr(serving, "read_piece", counted)
+        monkeypatch.setattr(image_peers, "read_piece", counted)
         self.refused: asyncio.Queue[str] = asyncio.Queue()
         check = TicketCheck.check
 
@@ -115,9 +114,10 @@ class Peers:
 
     async def start(self) -> None:
         bundle = self._peer_bundle
-        fetcher = ImageFetcher(self.theirs, self.peer_id, self._find, self._unasked)
-        self._server = ImageServer(self.theirs, fetcher, FakeRuntime(), "cluster", lambda: bundle)
-        self._server.trust_managers([self._manager_id])
+        guard = Guard("cluster", lambda: bundle)
+        guard.trust_managers([self._manager_id])
+        peer = ImagePeer(FakeRuntime(), self.theirs, guard)
+        self._server = AgentServer(guard, lambda: bundle, peer)
         self._address = f"127.0.0.1:{await self._server.start('127.0.0.1')}"
         self.fetcher = ImageFetcher(
             self.ours, self.node_id, self._find, lambda a, n: node_channel(a, n, self._bundle)
@@ -139,10 +139,6 @@ class Peers:
         peer = api.ImagePeerAddress(node_id=self.peer_id, address=self._address)
         return api.FindImageResponse(image=self.images[digest], peers=[peer], ticket=self.ticket)
 
-    @staticmethod
-    def _unasked(address: str, node_id: str) -> grpc.aio.Channel:
-        raise AssertionError(f"{node_id} at {address} is asked")
-
 
 @pytest.fixture
 def peers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Peers:
@@ -155,7 +151,7 @@ async def test_no_task_waits_for_a_manager_that_is_gone(
 ) -> None:
     _, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)))
     layout, here = Layout(tmp_path), api.FindImageResponse(image=api.Image(id=NOBODYS))
-    images = NodeImages(layout, "cluster", "node", FakeRuntime(), lambda: bundle, lambda: None)
+    images = NodeImages(layout, "node", FakeRuntime(), lambda: bundle, lambda: None)
     images.managers = lambda: ["gone", "refuses", "answers"]
 
     async def ask(address: str, wanted: api.FindImageRequest) -> api.FindImageResponse:
@@ -179,9 +175,7 @@ async def test_fetch_retries_on_full_disk_do_not_flood_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     _, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)))
-    images = NodeImages(
-        Layout(tmp_path), "cluster", "node", FakeRuntime(), lambda: bundle, lambda: None
-    )
+    images = NodeImages(Layout(tmp_path), "node", FakeRuntime(), lambda: bundle, lambda: None)
     pauses: list[float] = []
 
     async def ensure(digest: str) -> None:
@@ -192,7 +186,7 @@ async def test_fetch_retries_on_full_disk_do_not_flood_the_log(
         if sum(pauses) > 24 * 3600:
             raise asyncio.CancelledError
 
-    monkeypatch.setattr(images._fetcher, "ensure_image", ensure)
+    monkeypatch.setattr(images.fetcher, "ensure_image", ensure)
     monkeypatch.setattr(asyncio, "sleep", sleep)
     with pytest.raises(asyncio.CancelledError):
         await images._fetch_replica(NOBODYS)
@@ -246,12 +240,8 @@ async def test_peer_with_certificate_but_no_ticket_is_rejected(
 
 
 async def test_watch_reports_pieces_that_arrive_mid_response(tmp_path: Path) -> None:
-    @asynccontextmanager
-    async def everybody(*_: object) -> AsyncGenerator[None]:
-        yield
-
     store = ImageStore(Layout(tmp_path))
-    peer = serving._Peer(store, PulledImages(store, FakeRuntime()), everybody)
+    peer = ImagePeer(FakeRuntime(), store, guard=None)
     blob = f"sha256:{hashlib.sha256(NO_MANIFEST).hexdigest()}"
     answers = aiter(peer.WatchPieces(api.WatchPiecesRequest(blobs=[blob]), None))  # pyright: ignore
     async with asyncio.timeout(WAIT_S):
