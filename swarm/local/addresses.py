@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.local.errors import LocalError
+from swarm.model.networks import agent_port
 from swarm.node.addresses import JOIN_PORT
 
 SHARED_HOST = "127.0.0.1"
@@ -144,5 +145,5 @@ def _claim_ports(nodes: int) -> Claim:
         else:
             held += pair
             addresses.append(ListenAddress(SHARED_HOST, port))
-        port += 2
+        port = agent_port(port) + 1  # An agent must not take the port of another node.
     return Claim("", addresses, held)

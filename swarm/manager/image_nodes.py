@@ -97,7 +97,7 @@ class ImageNodes:
     async def local_channel(self) -> AsyncGenerator[grpc.aio.Channel]:
         """Open a channel to this node's agent. Raise Unavailable if the agent doesn't start.
 
-        An agent gets a new port whenever it starts. The store has the old one until it registers.
+        A restarted agent may have another port. The store has the old one until it registers.
         """
         deadline = asyncio.get_running_loop().time() + _AGENT_START_S
         while asyncio.get_running_loop().time() < deadline:

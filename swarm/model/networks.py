@@ -193,6 +193,11 @@ def registry_port(join_port: int) -> int:
     return join_port + 4
 
 
+def agent_port(join_port: int) -> int:
+    """Return the TCP port on which a node's agent serves managers and other nodes."""
+    return join_port + 5
+
+
 @lru_cache(maxsize=4 * NETWORKS_MAX)
 def parse_subnet(text: str) -> ipaddress.IPv4Network | None:
     """Return the subnet of a CIDR string such as "10.0.1.31/24", or None if it isn't valid IPv4."""

@@ -1,7 +1,7 @@
 """The addresses that a node listens on and advertises.
 
 A manager listens on two neighbouring ports. New nodes join through 2377, and all other traffic uses
-mutual TLS on 2378. Its registry has a port of its own (`swarm.model.networks.registry_port`).
+mutual TLS on 2378. `swarm.model.networks` derives the ports of the registry and the agent.
 """
 
 import errno

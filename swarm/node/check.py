@@ -21,11 +21,12 @@ from functools import partial
 from pathlib import Path
 
 from swarm.host.sockets.unix_path import is_listening
+from swarm.model.networks import agent_port
 from swarm.model.runtimes import AUTOMATIC_DRIVERS
 from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError
-from swarm.node.listeners import check_ports_free
+from swarm.node.listeners import check_ports_free, listen_on
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime, driver_class
 from swarm.worker.volumes.outcome import StepFailed
@@ -240,8 +241,13 @@ def _check_ports(config: NodeConfig) -> Finding:
         return _warning("ports", "Not checked, because there is a problem with the address.")
     except ListenError as error:
         return _problem("ports", f"{error} Workers don't need these ports.")
-    ports = f"{addresses.join_port} and {addresses.node_port}"
-    return _ok("ports", f"{ports} are free. On a manager, open them in the firewall.")
+    port, others = agent_port(addresses.join_port), f"{addresses.join_port}, {addresses.node_port}"
+    try:
+        listen_on(addresses.listen_host, port).close()
+    except (ListenError, OverflowError) as error:
+        return _warning("ports", f"{error} Otherwise other nodes must reach a random port.")
+    advice = f"Open {port} in the firewall, and all three on a manager."
+    return _ok("ports", f"{others} and {port} are free. {advice}")
 
 
 def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:

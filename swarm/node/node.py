@@ -20,6 +20,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
+from swarm.model.networks import agent_port
 from swarm.node import bootstrap, errors
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
 from swarm.node.agent_process import AgentProcess
@@ -432,6 +433,7 @@ class Node:
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
             "node_port": addresses.node_port,
+            "agent_port": agent_port(addresses.join_port),
             "data_path_host": self.identity.resolve_data_path(state.data_path_addr),
             **_settings_of_agent(config),
         }

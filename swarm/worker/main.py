@@ -106,6 +106,8 @@ class Config:
     data_path_host: str = ""
     # The port on which swarmd serves other nodes while it is a manager.
     node_port: int = 2378
+    # The port of the agent's own server. With 0, the kernel chooses.
+    agent_port: int = 0
     labels: dict[str, str] = field(default_factory=dict[str, str])
     runtime: str = "auto"
     # Maps the name of each of the node's Docker sockets (see `Access`) to its path.
@@ -290,7 +292,7 @@ class Process:
             services.append(NetworkNode(doctor))
         server = AgentServer(guard, lambda: self._bundle, *services)
         await images.start()
-        port = await server.start(config.listen_host)
+        port = await server.start(config.listen_host, config.agent_port)
         self._server_address = join_host_port(config.advertise_host, port)
         dependencies = AgentDependencies(
             node_id=config.node_id,

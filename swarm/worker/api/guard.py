@@ -75,7 +75,7 @@ class Guard:
         self._cluster_id = cluster_id
         self._bundle = bundle
         self._tickets = TicketCheck(cluster_id, self._is_manager)
-        self._manager_ids: Collection[str] = ()
+        self._manager_ids: Collection[str] | None = None
         # A manager's call is ended by letting its timeout expire.
         self._manager_id_by_timeout: dict[asyncio.Timeout, str] = {}
 
@@ -88,7 +88,7 @@ class Guard:
 
     def _is_manager(self, key_id: str) -> bool:
         # This node's own manager may call before the agent has a session.
-        return key_id in self._manager_ids or key_id == self._bundle().identity.key_id
+        return key_id in (self._manager_ids or ()) or key_id == self._bundle().identity.key_id
 
     @asynccontextmanager
     async def _while_manager(self, node_id: str) -> AsyncGenerator[None]:
@@ -133,6 +133,9 @@ class Guard:
             async with self._while_manager(caller.key_id) if is_privileged else nullcontext():
                 yield
         except AccessDenied as error:
+            if self._manager_ids is None:
+                # A restarted agent can't recognize managers until it has a session.
+                await context.abort(grpc.StatusCode.UNAVAILABLE, "the agent is starting")
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except SecurityError as error:
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, str(error))

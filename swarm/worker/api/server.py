@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any, Protocol
@@ -17,9 +18,15 @@ from swarm.security.tls import limit_strangers, node_server_credentials
 from swarm.worker.api.guard import Context, Guard
 from swarm.worker.runtime.port import RuntimeFailed
 
+log = logging.getLogger(__name__)
+
+_PORT_TAKEN = (
+    "Port %d is taken, so other nodes must reach this node on port %d. If a firewall blocks that, "
+    "stop the other program and restart swarmd."
+)
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
-    ("grpc.so_reuseport", 0),
+    ("grpc.so_reuseport", 0),  # Otherwise two agents would share a port without noticing.
     *SERVER_KEEPALIVE,
 )
 _KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
@@ -33,23 +40,29 @@ class AgentServer:
     def __init__(self, guard: Guard, bundle: Callable[[], NodeBundle], *services: Service) -> None:
         options = (*_OPTIONS, *limit_strangers())
         self._server = grpc.aio.server(interceptors=[_Interceptor(guard)], options=options)
-        self._credentials = node_server_credentials(bundle)
+        self._bundle = bundle
         for service in services:
             service.add_to_server(self._server)
 
-    async def start(self, host: str) -> int:
-        """Listen on a free port and return it, or raise RuntimeFailed if `host` isn't local."""
-        try:
-            port = self._server.add_secure_port(join_host_port(host, 0), self._credentials)
-        except RuntimeError:
-            port = 0
+    async def start(self, host: str, wanted_port: int = 0) -> int:
+        """Listen on the wanted port, or on a free one if it is taken, and return the port.
+
+        Raise RuntimeFailed if `host` isn't local.
+        """
+        port = self._try_binding(host, wanted_port) or self._try_binding(host, 0)
         if not port:
-            raise RuntimeFailed(
-                f"Other nodes can't copy images from here, because {host} is not an address of "
-                "this node."
-            )
+            raise RuntimeFailed(f"The agent can't listen on {host}. This node has no such address.")
+        if wanted_port not in (0, port):
+            log.warning(_PORT_TAKEN, wanted_port, port)
         await self._server.start()
         return port
+
+    def _try_binding(self, host: str, port: int) -> int:
+        credentials = node_server_credentials(self._bundle)  # gRPC can use them only once.
+        try:
+            return self._server.add_secure_port(join_host_port(host, port), credentials)
+        except RuntimeError:
+            return 0
 
     async def stop(self) -> None:
         await self._server.stop(0.2)

@@ -13,6 +13,7 @@ import pytest
 
 from swarm.node import check
 from swarm.node.check import Severity
+from swarm.node.config import NodeConfig
 from tests.support.waiting import WAIT_S
 
 GIB = 1 << 30
@@ -84,6 +85,14 @@ def test_port_in_use_is_reported_with_its_holder(tmp_path: Path) -> None:
     assert f"fsync in {tmp_path} takes" in done.stdout
     assert "1 problem, " in done.stdout
     assert not (tmp_path / "not").exists()
+
+
+def test_taken_port_of_the_agent_is_a_warning(tmp_path: Path) -> None:
+    address = f"127.84.{os.getpid() % 250}.2"
+    config = NodeConfig(state_dir=tmp_path, socket=tmp_path / "s", listen_addr=f"{address}:23770")
+    assert "Open 23775 in the firewall" in str(check._check_ports(config))
+    with socket.create_server((address, 23775)):
+        assert check._check_ports(config).severity is Severity.WARNING
 
 
 def test_missing_programs_for_volumes_are_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
 from swarm.model.messages import copy_with
-from swarm.model.networks import registry_port
+from swarm.model.networks import agent_port, registry_port
 
 FIRST = 30_000
 LAST = 32_767
@@ -71,7 +71,7 @@ def allocate_ports(
 
 
 def _find_cluster_ports(view: View) -> set[PortKey]:
-    """Return the ports used by the managers, VXLAN and WireGuard.
+    """Return the ports used by the managers, the agents, VXLAN and WireGuard.
 
     Publishing a manager's port would make the manager unreachable, because the kernel forwards a
     published port even if a program is listening on it.
@@ -84,6 +84,7 @@ def _find_cluster_ports(view: View) -> set[PortKey]:
                 ports.add((api.PROTOCOL_TCP, int(number[1])))
                 if address == member.join_address:
                     ports.add((api.PROTOCOL_TCP, registry_port(int(number[1]))))
+                    ports.add((api.PROTOCOL_TCP, agent_port(int(number[1]))))
     return ports
 
 

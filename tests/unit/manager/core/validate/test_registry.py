@@ -64,9 +64,10 @@ def test_invalid_change_is_refused(store: Store, changes: dict[str, object]) -> 
         update(store, **changes)
 
 
-def test_service_cannot_publish_the_port_of_the_registry(store: Store) -> None:
+@pytest.mark.parametrize("port", [2381, 2382])
+def test_service_cannot_publish_registry_or_agent_port(store: Store, port: int) -> None:
     spec = api.ServiceSpec(annotations=api.Annotations(name="web"))
     spec.task.container.image = "app"
-    spec.endpoint.ports.add(published_port=2381, target_port=80)
-    with pytest.raises(InvalidRequest, match="2381"):
+    spec.endpoint.ports.add(published_port=port, target_port=80)
+    with pytest.raises(InvalidRequest, match=str(port)):
         service.create(store, spec, RandomIds(Random(1).getrandbits), "")
