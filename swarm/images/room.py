@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import errno
+import os
 import re
 import shutil
 from pathlib import Path
 
+from swarm.model.limits import reserved_inodes
 from swarm.model.units import human_size
 
 # Always keep 512 MiB free, or a tenth of the disk if that is less.
@@ -34,6 +36,13 @@ def is_disk_full_error(message: str) -> bool:
 def reserve_bytes(folder: Path) -> int:
     """Return the number of bytes that must stay free on the folder's disk."""
     return min(RESERVE_BYTES_MAX, shutil.disk_usage(folder).total // RESERVE_PART)
+
+
+def is_disk_full(folder: Path) -> bool:
+    """Return True if only the reserve of the disk's space or of its inodes is left."""
+    disk = os.statvfs(folder)
+    lacks_space = disk.f_bavail * disk.f_frsize <= reserve_bytes(folder)
+    return lacks_space or disk.f_favail < reserved_inodes(disk.f_files)
 
 
 def room_bytes(folder: Path) -> int:

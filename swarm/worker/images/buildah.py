@@ -21,8 +21,8 @@ from swarm.images.dockerfile import registries_of
 from swarm.images.downgrade import is_unknown_syntax
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.platforms import automatic_arguments, needed_images, pin_platforms
-from swarm.images.room import DISK_FULL_HINT, NoRoom, room_bytes
-from swarm.model.limits import BUILD_OUTPUT_BYTES_PER_S, BUILD_SECRET_BYTES_MAX, reserved_inodes
+from swarm.images.room import DISK_FULL_HINT, NoRoom, is_disk_full
+from swarm.model.limits import BUILD_OUTPUT_BYTES_PER_S, BUILD_SECRET_BYTES_MAX
 from swarm.model.reference import is_demo, is_loopback, parse
 from swarm.worker.images.builders import (
     ArgumentHider,
@@ -208,7 +208,7 @@ class BuildahBuilder:
         async with self._cleaning:
             if self._builds:
                 return
-            if _is_disk_full(self.folder):
+            if is_disk_full(self.folder):
                 # buildah can't remove anything from a full disk, and all of this is only a cache.
                 for name in ("storage", "cache"):
                     await asyncio.to_thread(remove_tree, self.folder / name)
@@ -243,7 +243,7 @@ class BuildahBuilder:
         """Yield a job's process. Kill it and raise NoRoom if only the reserved space is left."""
 
         async def kill_if_disk_is_full() -> None:
-            while not await asyncio.to_thread(_is_disk_full, self.folder):  # noqa: ASYNC110
+            while not await asyncio.to_thread(is_disk_full, self.folder):  # noqa: ASYNC110
                 await asyncio.sleep(_ROOM_POLL_S)
             if process.returncode is None:
                 process.kill()
@@ -252,7 +252,7 @@ class BuildahBuilder:
             watcher = asyncio.create_task(kill_if_disk_is_full())
             try:
                 yield process
-                if process.returncode != 0 and (watcher.done() or _is_disk_full(self.folder)):
+                if process.returncode != 0 and (watcher.done() or is_disk_full(self.folder)):
                     raise NoRoom(f"This node's disk has no room for the build. {DISK_FULL_HINT}")
             finally:
                 watcher.cancel()
@@ -280,12 +280,6 @@ class BuildahBuilder:
             if not self._driver and await self._try_buildah(driver, "images"):
                 self._driver = driver
         return _argv_for(self._driver or "vfs")
-
-
-def _is_disk_full(folder: Path) -> bool:
-    """Return True if only the reserve of the disk's space or of its inodes is left."""
-    disk = os.statvfs(folder)
-    return not room_bytes(folder) or disk.f_favail < reserved_inodes(disk.f_files)
 
 
 def _argv_for(driver: str) -> list[str]:

@@ -18,7 +18,7 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.disk import make_folder
 from swarm.host.uninterrupted import uninterrupted
-from swarm.images.room import is_disk_full_error
+from swarm.images.room import is_disk_full, is_disk_full_error
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Peer
@@ -26,7 +26,7 @@ from swarm.worker.runtime.oci.root import sync_file_system
 from swarm.worker.volumes import rsync
 from swarm.worker.volumes.folders import Folders, check_name, fingerprint
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
-from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, is_disk_full, printable
+from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, printable
 from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
 
 # A caller has this long to name its program, and to hang up after the program's end.

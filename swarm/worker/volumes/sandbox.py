@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import shutil
 import signal
 import sys
 from asyncio.subprocess import PIPE, Process
@@ -23,8 +22,7 @@ from typing import NamedTuple
 
 from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
-from swarm.images.room import reserve_bytes
-from swarm.model.limits import reserved_inodes
+from swarm.images.room import is_disk_full
 from swarm.model.units import blank_unprintable
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone
@@ -205,13 +203,6 @@ class Sandbox:
 def check_root() -> None:
     if os.geteuid() != 0:
         raise StepFailed("swarmd must run as root to back up, restore or move volumes.")
-
-
-def is_disk_full(folder: Path) -> bool:
-    """Return True if the folder's disk has only its reserve left."""
-    disk = os.statvfs(folder)
-    lacks_space = shutil.disk_usage(folder).free < reserve_bytes(folder)
-    return lacks_space or disk.f_favail < reserved_inodes(disk.f_files)
 
 
 def disk_full(folder: Path) -> StepFailed:
