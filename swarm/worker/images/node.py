@@ -91,26 +91,21 @@ class NodeImages:
         self.builder = NodeBuilder(runtime, self._buildah)
         self._keeping: dict[str, asyncio.Task[None]] = {}
         self._keeping_turns = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
-        self._forgetting: asyncio.Task[None] | None = None
-        self._ageing: asyncio.Task[None] | None = None
         self._removing = asyncio.Lock()
         self._removing_keys: Collection[str] = ()
         # Maps the digests of images that were deleted together to the bytes that this has freed.
         self._freed_by_removal = Counter[frozenset[str]]()
         self._into_engine = asyncio.Lock()
-        self._recording = Background()
+        self._background = Background()
 
     async def start(self) -> None:
         """Remove the leftovers of an earlier agent, and start collecting garbage."""
         await asyncio.to_thread(self.store.clear_scratch)
         await self._buildah.remove_leftovers()
-        self._ageing = asyncio.create_task(self._collect_garbage())
+        self._background.spawn(self._collect_garbage())
 
     async def close(self) -> None:
-        for task in [*self._keeping.values(), self._forgetting, self._ageing]:
-            if task is not None:
-                task.cancel()
-        await self._recording.cancel()
+        await self._background.cancel()
 
     def keep(self, digests: Sequence[str], forget: Sequence[str]) -> None:
         self._to_keep = digests
@@ -118,13 +113,13 @@ class NodeImages:
             self._keeping.pop(digest).cancel()
         for digest in digests:
             if digest not in self._keeping:
-                task = self._keeping[digest] = asyncio.create_task(self._fetch_replica(digest))
+                task = self._keeping[digest] = self._background.spawn(self._fetch_replica(digest))
                 task.add_done_callback(partial(self._replica_done, digest))
         if forget:
-            self._forgetting = asyncio.create_task(self._remove_images(set(forget)))
+            self._background.spawn(self._remove_images(set(forget)))
 
     def record_names(self, images: Sequence[api.Image]) -> None:
-        self._recording.spawn(self.store.record_names(images))
+        self._background.spawn(self.store.record_names(images))
 
     def _replica_done(self, digest: str, task: asyncio.Task[None]) -> None:
         if self._keeping.get(digest) is task:
