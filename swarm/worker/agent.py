@@ -214,18 +214,10 @@ class Agent:
                 self._spawn("attach", request.id, self._attach_client(effect))
             case effects.Detach(attach_id):
                 self._cancel_work("attach", attach_id)
-            case (
-                effects.SessionUp()
-                | effects.SessionDown()
-                | effects.RoleChanged()
-                | effects.RootsChanged()
-                | effects.RestartAnnounced()
-                | effects.AllStopped()
-                | effects.Warn()
-            ):
-                self._notify(effect)
             case _:
-                if isinstance(effect, effects.NetworkEffect):
+                if isinstance(effect, NodeNotice):
+                    self._notify(effect)
+                elif isinstance(effect, effects.NetworkEffect):
                     self._network.perform_effect(effect)
                 elif isinstance(effect, effects.StepEffect):
                     if self._steps is not None:
