@@ -13,13 +13,13 @@ import faulthandler
 import gc
 import json
 import logging
-import os
 import random
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field, fields, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +33,7 @@ from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.priority import prefer_this_process
 from swarm.host.signals import handle_signal
 from swarm.host.sockets.listener import allow_many_connections
-from swarm.images.layout import Layout
+from swarm.images.layout import Layout, replace_file
 from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
@@ -268,7 +268,7 @@ class Process:
             config.node_id,
             runtime,
             lambda: self._bundle,
-            self._images_changed,
+            self._report_description,
             builds.connect_build if builds else None,
         )
         images.managers = lambda: core.managers
@@ -277,6 +277,7 @@ class Process:
         sizes = VolumeSizes(runtime.volumes)
         usage = UsageRecorder(state, runtime, sizes, core.tasks)
         steps = self._create_steps(runtime, folders, images)
+        rescan = partial(self._deliver_event, events.VolumesRemoved())
         guard = Guard(config.cluster_id, lambda: self._bundle)
         services: list[Service] = [
             ContainerNode(runtime, images.store),
@@ -285,11 +286,11 @@ class Process:
             ImagePeer(runtime, images.store, guard),
             TaskNode(runtime),
             UsageNode(usage),
-            VolumeNode(runtime, steps, sizes, self._rescan_volumes, guard),
+            VolumeNode(runtime, steps, sizes, rescan, guard),
         ]
         if self._router:
-            doctor = Doctor(self._router, core.network.plan, self._request_repair)
-            services.append(NetworkNode(doctor))
+            request_repair = partial(self._deliver_event, events.RouterDisturbed())
+            services.append(NetworkNode(Doctor(self._router, core.network.plan, request_repair)))
         server = AgentServer(guard, lambda: self._bundle, *services)
         await images.start()
         port = await server.start(config.listen_host, config.agent_port)
@@ -370,14 +371,8 @@ class Process:
         )
         return Steps(dependencies)
 
-    def _rescan_volumes(self) -> None:
-        self._deliver_event(events.VolumesRemoved())
-
-    def _images_changed(self) -> None:
+    def _report_description(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))
-
-    def _request_repair(self) -> None:
-        self._deliver_event(events.RouterDisturbed())
 
     def _deliver_event(self, event: events.Event) -> None:
         if self._agent is not None:
@@ -413,18 +408,17 @@ class Process:
         self._end.set()
 
     def _handle_command(self, command: dict[str, Any]) -> None:
-        assert self._agent is not None
         match command["cmd"]:
             case "renewed":
                 self._set_bundle(NodeBundle.from_texts(command["bundle"]))
             case "settings":
                 self._apply_settings(command["settings"])
             case "managers":
-                self._agent.deliver(events.ManagersGiven(list(command["addresses"])))
+                self._deliver_event(events.ManagersGiven(list(command["addresses"])))
             case "announce_restart":
-                self._agent.deliver(events.AnnounceRestart())
+                self._deliver_event(events.AnnounceRestart())
             case "stop_all":
-                self._agent.deliver(events.StopAll())
+                self._deliver_event(events.StopAll())
             case "stop":
                 self._end.set()
             case other:
@@ -432,19 +426,16 @@ class Process:
 
     def _set_bundle(self, bundle: NodeBundle) -> None:
         self._bundle = bundle
-        assert self._agent is not None
-        self._agent.deliver(events.Described(self._describe_node()))
-        self._agent.deliver(events.CertificateRenewed(_node_role(bundle)))
+        self._report_description()
+        self._deliver_event(events.CertificateRenewed(_node_role(bundle)))
 
     def _apply_settings(self, settings: dict[str, Any]) -> None:
         """Apply settings that swarmd has reloaded. The keys are field names of Config."""
-        assert self._agent is not None
-        assert self._choice is not None
         assert self._images is not None
         self._config = replace(self._config, **settings)
         self._images.insecure.entries = self._config.insecure_registries
         logging.getLogger().setLevel(self._config.log_level.upper())
-        self._agent.deliver(events.Described(self._describe_node()))
+        self._report_description()
 
 
 def _runtime_with_tasks(database: Database, chosen: Path) -> str:
@@ -462,12 +453,7 @@ def remember_runtime(chosen: Path, name: str) -> None:
     if chosen.exists() and chosen.read_text() == name:
         return
     chosen.parent.mkdir(parents=True, exist_ok=True)
-    fresh = chosen.with_suffix(".new")
-    with fresh.open("w") as file:
-        file.write(name)
-        file.flush()
-        os.fsync(file.fileno())
-    fresh.rename(chosen)
+    replace_file(chosen, name.encode())
 
 
 def _runtime_reason(asked_for: str, choice: Choice) -> str:
