@@ -353,9 +353,9 @@ class Process:
         finally:
             commands.cancel()
             await background.cancel()
+            await server.stop()  # If swarmd was killed, the next agent soon needs the port.
             await agent.close()
             await images.close()
-            await server.stop()
 
     def _create_steps(self, runtime: Runtime, folders: Folders, images: NodeImages) -> Steps:
         dependencies = StepDependencies(
