@@ -1,7 +1,5 @@
 """The gRPC service that gives managers access to a task's files and processes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 

@@ -1,14 +1,11 @@
 """Decide who may call each method of the agent. Callers authenticate with mutual TLS."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-import grpc
 import grpc.aio
 
 from swarm import api

@@ -1,7 +1,5 @@
 """The gRPC service from which other nodes copy this node's images."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

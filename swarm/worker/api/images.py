@@ -1,7 +1,5 @@
 """The gRPC service through which this node's manager loads, builds, pulls and pushes images."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager

@@ -1,14 +1,11 @@
 """The gRPC server on which an agent answers managers and other nodes (decision 77)."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any, Protocol
 
-import grpc
 import grpc.aio
 
 from swarm.host.keepalive import SERVER_KEEPALIVE

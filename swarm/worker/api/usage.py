@@ -1,7 +1,5 @@
 """The gRPC services that report the resource usage of this node and its tasks to managers."""
 
-from __future__ import annotations
-
 import os
 import time
 from itertools import starmap

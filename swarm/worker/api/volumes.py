@@ -1,7 +1,5 @@
 """The gRPC services through which managers and peers reach this node's volumes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 
