@@ -435,10 +435,7 @@ class Reconciler:
         if not task.node_id:
             return True
         nodes = self._scheduler.nodes
-        reasons = find_reasons(view, nodes, task)
-        return nodes.get(task.node_id) is not None and all(
-            kind is Eviction.VOLUME_ABANDONED for kind, _ in reasons
-        )
+        return nodes.get(task.node_id) is not None and not any(find_reasons(view, nodes, task))
 
     def _mark_prunable(self, task: api.Task, view: View) -> None:
         gone = view.service(task.service_id) is None

@@ -417,6 +417,18 @@ def test_anonymous_volume_is_abandoned_by_prefix_and_removed(cluster) -> None:
     assert not cluster.store.rows(api.VolumeRecord)
 
 
+def test_task_leaves_volume_abandoned_during_its_assignment(cluster) -> None:
+    cluster.unnamed_data["db"] = [ANONYMOUS]
+    home = start(cluster, "db", cluster.spec(1))
+    cluster.set_availability(home, DRAIN)
+    stop_and_start(cluster, "db")  # No old task on the node leads the reconciler to this replica.
+    cluster.slow = True
+    cluster.set_availability(home, ACTIVE)
+    choose(cluster, ABANDON, volume=ANONYMOUS)
+    cluster.deliver()
+    assert home not in cluster.spread("db")
+
+
 @pytest.mark.parametrize(("action", "expected"), [(ABANDON, "c"), (CHOOSE, "b")])
 def test_choice_covers_a_stray_copy_of_an_anonymous_volume(cluster, action, expected) -> None:
     cluster.unnamed_data["db"] = [ANONYMOUS]
