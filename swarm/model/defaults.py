@@ -1,4 +1,4 @@
-"""The default values for specs and for scheduling, which are the same as Docker Swarm's.
+"""The default values for specs and for scheduling, which are Docker Swarm's unless noted.
 
 Source: swarmkit api/defaults/service.go.
 """
@@ -6,7 +6,7 @@ Source: swarmkit api/defaults/service.go.
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 REPLICAS = 1
 STOP_GRACE_PERIOD_NS = 10 * NS_PER_SECOND
@@ -17,6 +17,11 @@ UPDATE_PARALLELISM = 1
 FILE_MODE = 0o444  # By default, secrets and configs are world-readable inside the container.
 TMPFS_MODE = 0o1777
 LOG_DRIVER = "json-file"
+
+TASK_HISTORY_LIMIT = 5
+HEARTBEAT_PERIOD_NS = NS_PER_SECOND  # Docker Swarm has 5 s (decision 5).
+CERTIFICATE_EXPIRY_NS = 90 * 24 * NS_PER_HOUR
+SNAPSHOT_INTERVAL = 10_000
 
 # The scheduler avoids a node once a service revision has recently failed on it this many times.
 # Otherwise one broken node would attract every retry (moby/swarmkit#1552).

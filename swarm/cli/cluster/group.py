@@ -24,15 +24,10 @@ from swarm.cli.framework.session import Session
 from swarm.cli.service.values import int_between
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
+from swarm.model import defaults
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import ApiError
 from swarm.model.networks import DEFAULT_ADDRESS_POOL, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_LENGTH
-from swarm.model.units import NS_PER_SECOND
-
-_HEARTBEAT_NS = NS_PER_SECOND
-_CERTIFICATE_EXPIRY_NS = 90 * 24 * 3600 * NS_PER_SECOND
-_TASK_HISTORY_LIMIT = 5
-_SNAPSHOT_INTERVAL = 10_000
 
 _UNITS = "(ns|us|ms|s|m|h)"
 advertise_addr_option = click.option(
@@ -143,15 +138,15 @@ def init(
     session: Session = ctx.obj
     if force_new_cluster:
         _reject_settings(ctx)
-    history = _TASK_HISTORY_LIMIT if task_history_limit is None else task_history_limit
+    history = defaults.TASK_HISTORY_LIMIT if task_history_limit is None else task_history_limit
     request = api.InitRequest(
         advertise_address=advertise_addr or "",
         listen_address=listen_addr or "",
         availability=_parse_availability(availability),
-        certificate_expiry_ns=cert_expiry or _CERTIFICATE_EXPIRY_NS,
-        heartbeat_period_ns=dispatcher_heartbeat or _HEARTBEAT_NS,
+        certificate_expiry_ns=cert_expiry or defaults.CERTIFICATE_EXPIRY_NS,
+        heartbeat_period_ns=dispatcher_heartbeat or defaults.HEARTBEAT_PERIOD_NS,
         task_history_limit=history,
-        snapshot_interval=snapshot_interval or _SNAPSHOT_INTERVAL,
+        snapshot_interval=snapshot_interval or defaults.SNAPSHOT_INTERVAL,
         max_snapshots=max_snapshots or 0,
         force_new_cluster=force_new_cluster,
         auto_lock=bool(autolock),

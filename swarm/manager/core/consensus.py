@@ -23,6 +23,7 @@ from swarm.manager.core.raft.errors import ProposalDropped, StepLocalMessage, St
 from swarm.manager.core.reads import Reads
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.snapshot import StoreImage
+from swarm.model import defaults
 from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT_BYTES_MAX
 
 # Process at most this many batches of Raft output in a row, so other events aren't starved.
@@ -32,7 +33,6 @@ _CHANGES_PER_TURN = 200
 # Raft returns at most this many bytes of committed entries at a time.
 _APPLY_BYTES = 64 << 10
 _UNCOMMITTED_BYTES_MAX = 64 << 20
-_SNAPSHOT_INTERVAL = 10_000
 # Postpone log compaction by up to this many snapshot intervals if a follower is lagging. Otherwise,
 # by the time the follower has received a snapshot, the entries it needs next could be gone.
 _KEPT_INTERVALS_MAX = 2
@@ -389,7 +389,9 @@ class Consensus:
 
     def _snapshot_interval(self) -> int:
         cluster = self.store.cluster()
-        return (cluster.spec.snapshot_interval if cluster is not None else 0) or _SNAPSHOT_INTERVAL
+        return (
+            cluster.spec.snapshot_interval if cluster is not None else 0
+        ) or defaults.SNAPSHOT_INTERVAL
 
     def _start_read_rounds(self) -> None:
         if self.leader == 0:

@@ -17,12 +17,12 @@ from math import inf
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
+from swarm.model import defaults
 from swarm.model.limits import RESTARTS_PER_NODE
 from swarm.model.rate_limit import TokenBucket
 from swarm.model.scale import Scale
 from swarm.model.units import NS_PER_SECOND
 
-_DEFAULT_PERIOD_NS = NS_PER_SECOND
 # A node times out after this many heartbeat periods of silence. The goal is to mark a dead node
 # down within five periods, including half a period to commit its new state.
 PERIODS = 4.5
@@ -54,7 +54,7 @@ def period_for_size_ns(view: View, scale: Scale) -> int:
 def _configured_period_ns(view: View) -> int:
     cluster = view.cluster()
     period_ns = cluster.spec.heartbeat_period_ns if cluster is not None else 0
-    return period_ns if period_ns > 0 else _DEFAULT_PERIOD_NS
+    return period_ns if period_ns > 0 else defaults.HEARTBEAT_PERIOD_NS
 
 
 @dataclass(slots=True)
@@ -117,7 +117,7 @@ class Liveness:
     def __init__(self, quarantine: Quarantine | None = None, scale: Scale | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
         self._scale = scale or Scale()
-        self._period = self._configured_period = _DEFAULT_PERIOD_NS / 1e9
+        self._period = self._configured_period = defaults.HEARTBEAT_PERIOD_NS / 1e9
         self._shift = 0.0
         self._nodes: dict[str, _Watched] = {}
         self._heap: list[tuple[float, str]] = []

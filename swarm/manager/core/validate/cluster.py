@@ -12,16 +12,13 @@ from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import networks, objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.node import new_node
+from swarm.model import defaults
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import fill_settings
 
 # The cluster object has the same name as in Docker Swarm.
 NAME = "default"
-TASK_HISTORY_LIMIT = 5
-HEARTBEAT_PERIOD_NS = 1_000_000_000
-CERTIFICATE_EXPIRY_NS = 90 * 24 * 3600 * 1_000_000_000
-SNAPSHOT_INTERVAL = 10_000
 
 _HEARTBEAT_PERIOD_MIN_NS = 100_000_000
 _REBALANCE_AFTER_MIN_NS = 1_000_000_000
@@ -31,7 +28,7 @@ _CERTIFICATE_EXPIRY_MIN_NS = 3600 * 1_000_000_000
 def spec_with_defaults(given: api.ClusterSpec) -> api.ClusterSpec:
     """Return a validated spec for a new cluster. Settings that are 0 get their defaults."""
     return _normalize_spec(
-        copy_with(given, task_history_limit=given.task_history_limit or TASK_HISTORY_LIMIT)
+        copy_with(given, task_history_limit=given.task_history_limit or defaults.TASK_HISTORY_LIMIT)
     )
 
 
@@ -130,9 +127,9 @@ def _normalize_spec(given: api.ClusterSpec) -> api.ClusterSpec:
     """Return a validated copy. Settings that are 0 get defaults, except the task history limit."""
     spec = copy_with(given)
     spec.annotations.name = NAME
-    spec.heartbeat_period_ns = spec.heartbeat_period_ns or HEARTBEAT_PERIOD_NS
-    spec.certificate_expiry_ns = spec.certificate_expiry_ns or CERTIFICATE_EXPIRY_NS
-    spec.snapshot_interval = spec.snapshot_interval or SNAPSHOT_INTERVAL
+    spec.heartbeat_period_ns = spec.heartbeat_period_ns or defaults.HEARTBEAT_PERIOD_NS
+    spec.certificate_expiry_ns = spec.certificate_expiry_ns or defaults.CERTIFICATE_EXPIRY_NS
+    spec.snapshot_interval = spec.snapshot_interval or defaults.SNAPSHOT_INTERVAL
     _check_spec(spec)
     return spec
 
