@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model import base36
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.restart import should_restart
 from swarm.model.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, RUN_LABEL, short_name, stack_of
@@ -34,7 +35,6 @@ REMOVE_AFTER_NS = 30 * NS_PER_SECOND
 # Docker shows this many digits of a container's ID, and uses them as its default hostname.
 SHORT_ID_LENGTH = 12
 
-_DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _OBJECT_ID_LENGTH = 25
 # A container ID is 31 hex digits of a hash of the service or task ID, followed by that ID encoded
 # in hex. The hash keeps short ID prefixes distinct. The encoded part lets us recover the service or
@@ -115,9 +115,7 @@ def object_id_of(container_id: str) -> str:
     """Return the service or task ID encoded in a full container ID, or "" if it isn't one."""
     if not _CONTAINER_ID.fullmatch(container_id):
         return ""
-    number = int(container_id[_HASH_DIGITS:], 16)
-    places = reversed(range(_OBJECT_ID_LENGTH))
-    object_id = "".join(_DIGITS[number // 36**place % 36] for place in places)
+    object_id = base36.encode(int(container_id[_HASH_DIGITS:], 16), _OBJECT_ID_LENGTH)
     return object_id if container_id_of(object_id) == container_id else ""
 
 

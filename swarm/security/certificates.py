@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from cryptography.x509 import verification
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from swarm.security import base36
+from swarm.model import base36
 from swarm.security.errors import SecurityError
 
 ROOT_LIFETIME = timedelta(days=20 * 365)

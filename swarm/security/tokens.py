@@ -9,7 +9,7 @@ import hmac
 import secrets
 from dataclasses import dataclass, field
 
-from swarm.security import base36
+from swarm.model import base36
 from swarm.security.errors import SecurityError
 
 _DIGEST_BYTES = 32

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.security import base36, tokens
+from swarm.model import base36
+from swarm.security import tokens
 from swarm.security.errors import SecurityError
 
 ROOT = b"-----BEGIN CERTIFICATE-----\nany text will do\n-----END CERTIFICATE-----\n"

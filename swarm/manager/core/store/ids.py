@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Protocol
 
-_DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
-_PAIRS = [high + low for high in _DIGITS for low in _DIGITS]
+from swarm.model import base36
+
 _LENGTH = 25
 _BITS = 128
 
@@ -27,8 +27,4 @@ class RandomIds:
 
 def id_from_number(number: int) -> str:
     """Encode a 128-bit number in base36, padded with zeros to 25 characters."""
-    pairs: list[str] = []
-    while number:
-        number, pair = divmod(number, len(_PAIRS))
-        pairs.append(_PAIRS[pair])
-    return "".join(reversed(pairs))[-_LENGTH:].zfill(_LENGTH)
+    return base36.encode(number, _LENGTH)
