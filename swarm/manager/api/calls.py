@@ -18,7 +18,7 @@ from google.protobuf.message_factory import GetMessageClass
 from swarm import api
 from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.host.background import cancel_and_wait
+from swarm.host.background import cancel_and_wait, cooperative_iter
 from swarm.manager.api.callers import FORWARDED_FOR
 from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Check, Context, status_of
@@ -86,7 +86,7 @@ class ControlWithCalls:
         try:
             async with asyncio.TaskGroup() as calls:
                 async for batch in batches:
-                    async for call in _cooperative_iter(batch.calls):
+                    async for call in cooperative_iter(batch.calls, _CALLS_PER_TURN):
                         calls.create_task(self._answer_call(call, caller, answers))
         finally:
             answers.put_nowait(None)
@@ -239,7 +239,7 @@ class _Stream:
         asking = asyncio.create_task(self._write_calls(stream))
         try:
             async for batch in stream:
-                async for answer in _cooperative_iter(batch.answers):
+                async for answer in cooperative_iter(batch.answers, _CALLS_PER_TURN):
                     self._deliver_answer(answer)
         finally:
             stream.cancel()
@@ -289,14 +289,6 @@ async def _next_batch(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
     if items:
         queue.put_nowait(None)
     return items
-
-
-async def _cooperative_iter(items: Iterable[_Item]) -> AsyncIterator[_Item]:
-    """Iterate over the items, yielding to the event loop so that heartbeats aren't delayed."""
-    for taken, item in enumerate(items, 1):
-        yield item
-        if taken % _CALLS_PER_TURN == 0:
-            await asyncio.sleep(0)
 
 
 def _rpc_error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:

@@ -10,16 +10,23 @@ the manager's log or store can no longer be trusted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from types import TracebackType
 
 from swarm import api
 from swarm.manager.core.effects import Notice
-from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, noun_of, table_of
+from swarm.manager.core.store import (
+    Draft,
+    RowKey,
+    StoreChange,
+    StoreObject,
+    View,
+    noun_of,
+    table_of,
+)
+from swarm.manager.core.store.kinds import KIND_BY_TABLE
 from swarm.model.messages import copy_with
-
-RowKey = tuple[api.Table.ValueType, str]
 
 # Users see these messages in the status of a quarantined object.
 _MESSAGES: Mapping[int, str] = {
@@ -205,10 +212,5 @@ def _is_changed(old: StoreObject | None, new: StoreObject | None) -> bool:
 
 
 def _marked_row(draft: Draft, key: RowKey) -> api.Service | api.Node | api.Image | None:
-    readers: Mapping[int, Callable[[str], api.Service | api.Node | api.Image | None]] = {
-        api.TABLE_SERVICE: draft.service,
-        api.TABLE_NODE: draft.node,
-        api.TABLE_IMAGE: draft.image,
-    }
-    read = readers.get(key[0])
-    return read(key[1]) if read is not None else None
+    row = draft.get(KIND_BY_TABLE[key[0]].row_type, key[1])
+    return row if isinstance(row, api.Service | api.Node | api.Image) else None
