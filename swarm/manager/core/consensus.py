@@ -388,10 +388,8 @@ class Consensus:
         return configured or self.timing.kept_entries
 
     def _snapshot_interval(self) -> int:
-        cluster = self.store.cluster()
-        return (
-            cluster.spec.snapshot_interval if cluster is not None else 0
-        ) or defaults.SNAPSHOT_INTERVAL
+        cluster = self.store.cluster() or api.Cluster()
+        return cluster.spec.snapshot_interval or defaults.SNAPSHOT_INTERVAL
 
     def _start_read_rounds(self) -> None:
         if self.leader == 0:

@@ -50,6 +50,7 @@ from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.transfers.agenda import Agenda
+from swarm.manager.core.volumes.records import current_spec
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
@@ -438,11 +439,10 @@ class Reconciler:
         return nodes.get(task.node_id) is not None and not any(find_reasons(view, nodes, task))
 
     def _mark_prunable(self, task: api.Task, view: View) -> None:
-        gone = view.service(task.service_id) is None
         if not view.revision_uses(task.service_id, task.revision):
             self._scheduler.forget_revision(task.service_id, task.revision)
             self._prune[task.service_id] = None
-        elif gone:
+        elif view.service(task.service_id) is None:
             self._prune[task.service_id] = None
 
     def _queue_released(self, release: api.Release) -> None:
@@ -488,13 +488,12 @@ class Reconciler:
                     self._work_queue.add_slot(key)
 
     def _index_service(self, service_id: str, view: View) -> None:
-        service = view.service(service_id)
-        spec = view.spec(service_id, service.revision) if service is not None else None
-        if service is not None and spec is not None and service.held:
+        service, spec = view.service(service_id), current_spec(view, service_id)
+        if service is not None and service.held:
             self._dependents.set_values(service_id, (d.service_name for d in spec.depends_on))
         else:
             self._dependents.remove_id(service_id)
-        if spec is not None and is_per_node(spec):
+        if is_per_node(spec):
             self._global_services[service_id] = None
         else:
             self._global_services.pop(service_id, None)

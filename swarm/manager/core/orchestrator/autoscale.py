@@ -17,6 +17,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import StoreChange, StoreObject, View
+from swarm.manager.core.volumes.records import current_spec
 from swarm.model.autoscaling import Policy, policy_of
 from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
@@ -115,21 +116,17 @@ class Autoscaler(Controller):
         self._due_at = math.inf
 
     def load_row(self, row: StoreObject, view: View, _now: float) -> None:
-        if isinstance(row, api.Service):
-            self._track_service(row.id, view)
+        if not isinstance(row, api.Service):
+            return
+        policy = policy_of(current_spec(view, row.id))
+        if policy is None:
+            self._trackers.pop(row.id, None)
+        elif row.id not in self._trackers or self._trackers[row.id].policy != policy:
+            self._trackers[row.id] = _Tracker(policy)
+            self._due_at = 0.0
 
     def ingest_change(self, change: StoreChange, view: View, now: float) -> None:
         self.load_row(change.row, view, now)
-
-    def _track_service(self, service_id: str, view: View) -> None:
-        service = view.service(service_id)
-        spec = view.spec(service_id, service.revision) if service is not None else None
-        policy = policy_of(spec) if spec is not None else None
-        if policy is None:
-            self._trackers.pop(service_id, None)
-        elif service_id not in self._trackers or self._trackers[service_id].policy != policy:
-            self._trackers[service_id] = _Tracker(policy)
-            self._due_at = 0.0
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
         if self._samples:
@@ -173,7 +170,7 @@ def _scale_service(
     ctx: PassContext, service: api.Service, tracker: _Tracker, usages: Mapping[str, api.TaskUsage]
 ) -> None:
     view, policy = ctx.draft, tracker.policy
-    count = replicas_of(service, view.spec(service.id, service.revision) or api.ServiceSpec())
+    count = replicas_of(service, current_spec(view, service.id))
     load = tracker.measure_load(view.running_tasks(service.id), usages, count, ctx.now_ns)
     higher, lower = tracker.scale_up(load, count), tracker.scale_down(load, count, ctx.now)
     if higher > count:

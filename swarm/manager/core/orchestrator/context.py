@@ -14,6 +14,7 @@ from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids
+from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.restart import FailureStreak, backoff_ns
@@ -177,9 +178,7 @@ class PassContext:
 
     def is_unstarted(self, service_id: str) -> bool:
         """Return True if the service's tasks may be prepared, but not started yet."""
-        service = self.draft.service(service_id)
-        spec = self.draft.spec(service_id, service.revision) if service is not None else None
-        return spec is not None and spec.unstarted
+        return current_spec(self.draft, service_id).unstarted
 
     def restart_policy(self, task: api.Task) -> api.RestartPolicy:
         spec = self.draft.spec(task.service_id, task.revision)

@@ -19,6 +19,7 @@ from swarm.manager.core.scheduler.demand import Demand, spread_value
 from swarm.manager.core.scheduler.filters import has_room, is_eligible
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import StoreChange, StoreObject, View, precondition
+from swarm.manager.core.volumes.records import current_spec
 from swarm.model import restart
 from swarm.model.conditions import find_condition, is_blocked
 from swarm.model.containers import is_container
@@ -245,9 +246,8 @@ class Rebalancer(Controller):
             self._ready_since.setdefault(node.id, now)
 
     def _track_service(self, service_id: str, view: View) -> None:
-        service = view.service(service_id)
-        spec = view.spec(service_id, service.revision) if service is not None else None
-        if service is None or spec is None or why_pinned(service, spec):
+        service, spec = view.service(service_id), current_spec(view, service_id)
+        if service is None or why_pinned(service, spec):
             self._choice_by_service.pop(service_id, None)
         else:
             self._choice_by_service[service_id] = REBALANCE.value_in(spec)
@@ -309,13 +309,8 @@ class Rebalancer(Controller):
 
     def _start_move(self, ctx: PassContext, service_id: str) -> bool:
         view = ctx.draft
-        service = view.service(service_id)
-        spec = view.spec(service_id, service.revision) if service is not None else None
-        if (
-            service is None
-            or spec is None
-            or ctx.quarantine.contains(api.TABLE_SERVICE, service_id)
-        ):
+        service, spec = view.service(service_id), current_spec(view, service_id)
+        if service is None or ctx.quarantine.contains(api.TABLE_SERVICE, service_id):
             return False
         move = find_move(view, ctx.scheduler.nodes, service, self._ready_ids, ctx.now_ns)
         if move is None:

@@ -3,9 +3,8 @@
 A new leader reconciles only these services and doesn't have to scan the rest.
 """
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.store.task_counts import add_count
@@ -14,8 +13,6 @@ from swarm.model.containers import is_stopped
 from swarm.model.modes import replicas_of
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 from swarm.model.updates import in_progress
-
-_Key = TypeVar("_Key", bound=Hashable)
 
 
 @dataclass(slots=True)
