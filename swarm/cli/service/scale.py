@@ -15,6 +15,7 @@ from swarm.cli.service.wait import show_progress
 from swarm.client import SwarmError
 from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.services import plan_change, scale_service, scale_to
+from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.modes import replicas_of
 
 
@@ -43,6 +44,8 @@ def scale(
         changes = [
             plan_change(client, name, scale_to(count), check_index) for name, count in wanted
         ]
+        for change in changes:
+            print_warnings(warn_of_ignored_count(change.update_service.spec))
         return show_plan(client, changes, format)
     change_flags.warn_of_unused_timeout(wait_timeout, detach=detach)
     errors: list[str] = []

@@ -43,6 +43,14 @@ def web(cluster):
     return cluster.create(spec())
 
 
+def test_plan_warns_that_autoscaling_ignores_the_count(manager, cluster, web, swarmctl) -> None:
+    scaled = spec()
+    scaled.annotations.name = "api"
+    scaled.annotations.labels.update({"swarm.autoscale.cpu": "0.5", "swarm.autoscale.max": "3"})
+    cluster.create(scaled)
+    assert "count 4 is ignored" in swarmctl("service", "scale", "--plan", "api=4").err
+
+
 def test_plan_is_printed_as_text(manager, web, swarmctl) -> None:
     shown = swarmctl("service", "scale", "--plan", "web=4")
     assert (shown.code, shown.err) == (2, "")
