@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.reasons import cause_of
 
 # If a replica fails more often in a row, its service is the likelier cause. Its image may be too
 # large for every node.
@@ -91,6 +92,6 @@ def container_name_of(task: api.Task) -> str:
 
 def has_exited(task: api.Task) -> bool:
     """Return True if the task's program was started and has ended with an exit code."""
-    # Check the message too, because a program that fails to start also gets an exit code, such as
-    # 127.
-    return task.status.container.HasField("exit_code") and task.status.message != "starting"
+    # A program that fails to start also gets an exit code, such as 127.
+    status = task.status
+    return status.container.HasField("exit_code") and cause_of(status) != api.TASK_CAUSE_START

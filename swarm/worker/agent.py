@@ -311,7 +311,8 @@ class Agent:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
             text = error_text(error)
             is_node = await self._vitals.is_node_at_fault(text)
-            self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node))
+            cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
+            self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
             self.deliver(events.Prepared(run.task_id, volumes, data))
 

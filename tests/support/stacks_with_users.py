@@ -80,7 +80,7 @@ class StacksWithUsers(SmallCluster):
 
     def load_image(self, caller: api.Caller, *names: str) -> str:
         image = api.Image(id=f"sha256:{next(self._numbers):064x}", names=names)
-        self.write(caller, lambda: images.register(self.store, [image], caller.who))
+        self.write(caller, lambda: images.register(self.store, [image], caller.who, caller.user_id))
         return image.id
 
     def id_of(self, name: str) -> str:

@@ -170,6 +170,7 @@ class ServiceView(_message.Message):
     COMPLETED_TASKS_FIELD_NUMBER: _builtins.int
     SPEC_CREATED_AT_NS_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
+    UNMET_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     NO_NODE_FIELD_NUMBER: _builtins.int
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     NO_NETWORK_FIELD_NUMBER: _builtins.int
@@ -201,6 +202,10 @@ class ServiceView(_message.Message):
         """The dependencies that the service still waits for, such as "db to be healthy"."""
 
     @_builtins.property
+    def unmet_dependencies(self) -> _containers.RepeatedCompositeFieldContainer[_service_pb2.ServiceDependency]:
+        """The same dependencies, for programs."""
+
+    @_builtins.property
     def port_faults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names the nodes that can't listen on the service's ports, and why. Only GetService sets this."""
 
@@ -215,6 +220,7 @@ class ServiceView(_message.Message):
         completed_tasks: _builtins.int = ...,
         spec_created_at_ns: _builtins.int = ...,
         waits_for: _abc.Iterable[_builtins.str] | None = ...,
+        unmet_dependencies: _abc.Iterable[_service_pb2.ServiceDependency] | None = ...,
         no_node: _builtins.str = ...,
         port_faults: _abc.Iterable[_builtins.str] | None = ...,
         no_network: _builtins.str = ...,
@@ -222,7 +228,7 @@ class ServiceView(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["previous_spec", b"previous_spec", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "constraints_unmet", b"constraints_unmet", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "constraints_unmet", b"constraints_unmet", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "unmet_dependencies", b"unmet_dependencies", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1645,6 +1651,7 @@ class ExplainResponse(_message.Message):
     PLACED_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
+    UNMET_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
@@ -1676,6 +1683,10 @@ class ExplainResponse(_message.Message):
         """The dependencies that the service still waits for, such as "db to be healthy"."""
 
     @_builtins.property
+    def unmet_dependencies(self) -> _containers.RepeatedCompositeFieldContainer[_service_pb2.ServiceDependency]:
+        """The same dependencies, for programs."""
+
+    @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[_problem_pb2.Problem]:
         """The problems of a service or node, except those that the other fields describe in detail."""
 
@@ -1691,13 +1702,14 @@ class ExplainResponse(_message.Message):
         placed: _abc.Iterable[Global___PlacedTask] | None = ...,
         node: Global___NodeUse | None = ...,
         waits_for: _abc.Iterable[_builtins.str] | None = ...,
+        unmet_dependencies: _abc.Iterable[_service_pb2.ServiceDependency] | None = ...,
         note: _builtins.str = ...,
         problems: _abc.Iterable[_problem_pb2.Problem] | None = ...,
         quarantine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "index", b"index", "name", b"name", "node", b"node", "note", b"note", "placed", b"placed", "problems", b"problems", "quarantine", b"quarantine", "running", b"running", "waiting", b"waiting", "waits_for", b"waits_for", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "index", b"index", "name", b"name", "node", b"node", "note", b"note", "placed", b"placed", "problems", b"problems", "quarantine", b"quarantine", "running", b"running", "unmet_dependencies", b"unmet_dependencies", "waiting", b"waiting", "waits_for", b"waits_for", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -126,6 +126,7 @@ class Image(_message.Message):
     OS_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     WHO_FIELD_NUMBER: _builtins.int
+    USER_ID_FIELD_NUMBER: _builtins.int
     KEEPER_NODE_IDS_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
     REGISTRY_DIGESTS_FIELD_NUMBER: _builtins.int
@@ -140,6 +141,8 @@ class Image(_message.Message):
     os: _builtins.str
     who: _builtins.str
     """The user who added the image."""
+    user_id: _builtins.str
+    """That user's id, or empty if the caller wasn't a user. Images of release 0.2.0 leave it unset."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -189,17 +192,20 @@ class Image(_message.Message):
         os: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         who: _builtins.str = ...,
+        user_id: _builtins.str | None = ...,
         keeper_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
         registry_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         build_digests: _abc.Iterable[_builtins.str] | None = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quarantine", b"quarantine"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_user_id", b"_user_id", "meta", b"meta", "quarantine", b"quarantine", "user_id", b"user_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "build_digests", b"build_digests", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_user_id", b"_user_id", "architecture", b"architecture", "blobs", b"blobs", "build_digests", b"build_digests", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "user_id", b"user_id", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__user_id: _TypeAlias = _typing.Literal["user_id"]  # noqa: Y015
+    _WhichOneofArgType__user_id: _TypeAlias = _typing.Literal["_user_id", b"_user_id"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__user_id) -> _WhichOneofReturnType__user_id | None: ...
 
 Global___Image: _TypeAlias = Image  # noqa: Y015
 

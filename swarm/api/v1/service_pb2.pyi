@@ -1392,6 +1392,7 @@ class UpdateStatus(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     SLOTS_FIELD_NUMBER: _builtins.int
     FAILURES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
     state: Global___UpdateState.ValueType
     started_at_ns: _builtins.int
     completed_at_ns: _builtins.int
@@ -1400,6 +1401,8 @@ class UpdateStatus(_message.Message):
     """The number of outdated slots at the start, which is the denominator of max_failure_ratio."""
     failures: _builtins.int
     """The number of updated tasks that ended during their monitoring period."""
+    reason: _builtins.str
+    """Says how a task has made the update pause or roll back. `message` ends with the same words."""
     def __init__(
         self,
         *,
@@ -1409,10 +1412,11 @@ class UpdateStatus(_message.Message):
         message: _builtins.str = ...,
         slots: _builtins.int = ...,
         failures: _builtins.int = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_at_ns", b"completed_at_ns", "failures", b"failures", "message", b"message", "slots", b"slots", "started_at_ns", b"started_at_ns", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_at_ns", b"completed_at_ns", "failures", b"failures", "message", b"message", "reason", b"reason", "slots", b"slots", "started_at_ns", b"started_at_ns", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

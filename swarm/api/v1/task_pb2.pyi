@@ -63,6 +63,38 @@ TASK_STATE_REMOVE: TaskState.ValueType  # 800
 TASK_STATE_ORPHANED: TaskState.ValueType  # 832
 Global___TaskState: _TypeAlias = TaskState  # noqa: Y015
 
+class _TaskCause:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _TaskCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TaskCause.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    TASK_CAUSE_UNSPECIFIED: _TaskCause.ValueType  # 0
+    """The task hasn't failed, or its agent has release 0.2.0."""
+    TASK_CAUSE_OTHER: _TaskCause.ValueType  # 1
+    TASK_CAUSE_IMAGE: _TaskCause.ValueType  # 2
+    """The image is missing, or lacks what the spec asks for. Another node would do no better."""
+    TASK_CAUSE_START: _TaskCause.ValueType  # 3
+    """The container's program couldn't be started."""
+    TASK_CAUSE_UNHEALTHY: _TaskCause.ValueType  # 4
+    """The agent stopped the container, because it failed its health check."""
+    TASK_CAUSE_OUT_OF_MEMORY: _TaskCause.ValueType  # 5
+
+class TaskCause(_TaskCause, metaclass=_TaskCauseEnumTypeWrapper):
+    """Says why a task has failed or was rejected. Programs read this, and people read `TaskStatus.err`."""
+
+TASK_CAUSE_UNSPECIFIED: TaskCause.ValueType  # 0
+"""The task hasn't failed, or its agent has release 0.2.0."""
+TASK_CAUSE_OTHER: TaskCause.ValueType  # 1
+TASK_CAUSE_IMAGE: TaskCause.ValueType  # 2
+"""The image is missing, or lacks what the spec asks for. Another node would do no better."""
+TASK_CAUSE_START: TaskCause.ValueType  # 3
+"""The container's program couldn't be started."""
+TASK_CAUSE_UNHEALTHY: TaskCause.ValueType  # 4
+"""The agent stopped the container, because it failed its health check."""
+TASK_CAUSE_OUT_OF_MEMORY: TaskCause.ValueType  # 5
+Global___TaskCause: _TypeAlias = TaskCause  # noqa: Y015
+
 @_typing.final
 class PortEndpoint(_message.Message):
     """Where a task's port can be reached by the proxies of other nodes."""
@@ -146,6 +178,7 @@ class TaskStatus(_message.Message):
     ERR_FIELD_NUMBER: _builtins.int
     CONTAINER_FIELD_NUMBER: _builtins.int
     ENDPOINTS_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
     NODE_AT_FAULT_FIELD_NUMBER: _builtins.int
@@ -156,6 +189,7 @@ class TaskStatus(_message.Message):
     """A short status text, such as "started" or "preparing"."""
     err: _builtins.str
     """The error if the task failed, such as "task: non-zero exit (1)"."""
+    cause: Global___TaskCause.ValueType
     never_started: _builtins.bool
     """True if the task has ended before the agent tried to start it, so it has written nothing."""
     node_at_fault: _builtins.bool
@@ -177,13 +211,14 @@ class TaskStatus(_message.Message):
         err: _builtins.str = ...,
         container: Global___ContainerStatus | None = ...,
         endpoints: _abc.Iterable[Global___PortEndpoint] | None = ...,
+        cause: Global___TaskCause.ValueType = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
         node_at_fault: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -82,6 +82,7 @@ class Volume(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
+    IS_ABANDONED_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     IS_LOST_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
@@ -101,6 +102,8 @@ class Volume(_message.Message):
     """The id of the volume's definition, or empty if a task has created the volume without one."""
     status: _builtins.str
     """Says why tasks can't use the volume, such as "abandoned" or "node is down". Managers set this."""
+    is_abandoned: _builtins.bool
+    """True if a user has given up this copy of the data. Managers set this."""
     is_lost: _builtins.bool
     """True if replicas wait for this data, but its node is down or was removed. Managers set this."""
     size_bytes: _builtins.int
@@ -131,13 +134,14 @@ class Volume(_message.Message):
         id: _builtins.str = ...,
         meta: _types_pb2.Meta | None = ...,
         status: _builtins.str = ...,
+        is_abandoned: _builtins.bool = ...,
         backup: _backup_pb2.BackupStatus | None = ...,
         is_lost: _builtins.bool = ...,
         size_bytes: _builtins.int | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "meta", b"meta", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "size_bytes", b"size_bytes", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_abandoned", b"is_abandoned", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "size_bytes", b"size_bytes", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

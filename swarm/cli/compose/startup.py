@@ -21,6 +21,7 @@ from swarm.client.operations.service_states import (
     follow_states,
     get_existing,
 )
+from swarm.model.reasons import cause_of
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import has_exited, has_failed, is_healthy, slot_key
 
@@ -217,11 +218,11 @@ def _runs_unhealthy(task: api.Task) -> bool:
 
 def _is_plain_exit(task: api.Task) -> bool:
     """Return True if the task's program has ended by itself, and not for being unhealthy."""
-    return has_exited(task) and "unhealthy" not in task.status.err
+    return has_exited(task) and cause_of(task.status) != api.TASK_CAUSE_UNHEALTHY
 
 
 def _describe_failure(task: api.Task) -> str:
-    if _runs_unhealthy(task) or (has_exited(task) and "unhealthy" in task.status.err):
+    if _runs_unhealthy(task) or cause_of(task.status) == api.TASK_CAUSE_UNHEALTHY:
         return "is unhealthy"
     if not has_exited(task):
         return f"can't run: {task.status.err}"

@@ -28,6 +28,7 @@ from swarm.client.operations.volumes import (
     remove_volumes,
 )
 from swarm.model.docker.volume import volume_to_json
+from swarm.model.reasons import is_abandoned
 from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size
 
@@ -126,8 +127,8 @@ def ls(
 @click.pass_obj
 def inspect(session: Session, names: tuple[str, ...], format: str | None, node: str | None) -> None:
     known = [one for one in _list_volumes(session) if _is_on(one, node)]
-    active = {one.name for one in known if "abandoned" not in one.status}
-    known = [one for one in known if not ("abandoned" in one.status and one.name in active)]
+    active = {one.name for one in known if not is_abandoned(one)}
+    known = [one for one in known if not (is_abandoned(one) and one.name in active)]
     found = [volume_to_json(one) for name in names for one in known if one.name == name]
     there = {one.name for one in known}
     errors = [_no_such(name) for name in names if name not in there]

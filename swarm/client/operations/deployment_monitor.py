@@ -7,7 +7,6 @@ clock.
 from __future__ import annotations
 
 import math
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
@@ -23,6 +22,7 @@ from swarm.client.operations.service_states import ServiceState, ended_task_ids
 from swarm.model import defaults
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_scaled_to_zero
+from swarm.model.reasons import cause_of, reason_of, unmet_of
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import (
     SlotKey,
@@ -47,9 +47,6 @@ from swarm.model.updates import (
 JOB_FAILURES_MAX = 3
 # A server gets more tries than a job, because it often exits until its database accepts clients.
 _SERVICE_FAILURES_MAX = 5
-_IMAGE_ERROR = re.compile("image|registry", re.IGNORECASE)
-# The managers begin the message of a failed update with these words.
-_DOCKER_PREAMBLE = re.compile(r".*? due to failure or early termination of task \S+: ")
 
 
 class DeploymentError(SwarmError):
@@ -206,7 +203,7 @@ class DeploymentMonitor:
             if state is not None and name not in found:
                 found[name] = state
                 if not (self._scaling and _is_update_halted(state.view.service)):
-                    left += (wait.partition(" ")[0] for wait in state.view.waits_for)
+                    left += (unmet.service_name for unmet in unmet_of(state.view))
         return list(found.values())
 
     def _check_update(self, state: ServiceState) -> None:
@@ -220,16 +217,20 @@ class DeploymentMonitor:
         is_wanted = (service.id, service.revision) in self._wanted_revisions
         if update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED and not is_wanted:
             message = (
-                f"service update rolled back: {_reason_of(update)}. "
+                f"service update rolled back: {reason_of(update)}. "
                 f"Service {name} is back at its old version. Fix the cause, and update it again."
             )
             raise self.build_error(state, message, _last_of_update(state))
 
     def _check_not_stopped(self, state: ServiceState) -> None:
         """Raise DeploymentError if a user has stopped a job that another service waits for."""
-        wait = f"{state.name} to complete"
         was_stopped = state.is_scaled_to_zero and any(t.HasField("stop") for t in state.tasks)
-        if was_stopped and any(wait in one.view.waits_for for one in self._state_by_name.values()):
+        if was_stopped and any(
+            unmet.service_name == state.name
+            and unmet.condition == api.DEPENDENCY_CONDITION_COMPLETED
+            for other in self._state_by_name.values()
+            for unmet in unmet_of(other.view)
+        ):
             message = f'service "{state.short_name}" was stopped before it completed'
             raise self.build_error(state, message)
 
@@ -262,7 +263,7 @@ class DeploymentMonitor:
 
     def _has_failed_too_often(self, state: ServiceState, task: api.Task) -> bool:
         key, is_rejected = slot_key(task), task.status.state == api.TASK_STATE_REJECTED
-        if is_rejected and not _IMAGE_ERROR.search(task.status.err):
+        if is_rejected and cause_of(task.status) != api.TASK_CAUSE_IMAGE:
             # Another node may accept the task. The scheduler returns to a node that has failed too
             # often only if it has no better one.
             self._rejections_by_place[key, task.node_id] += 1
@@ -323,7 +324,7 @@ def describe_halted_update(service: api.Service) -> list[str]:
 
 def _describe_pause(state: ServiceState) -> str:
     service, name = state.view.service, state.name
-    reason = _reason_of(service.update)
+    reason = reason_of(service.update)
     if service.update.state == api.UPDATE_STATE_ROLLBACK_PAUSED:
         return f"service rollback paused: {reason}. See `swarmctl service ps {name}`."
     parts = [f"service update paused: {reason}."]
@@ -342,10 +343,6 @@ def _describe_pause(state: ServiceState) -> str:
     else:
         parts.append(f"See `swarmctl service ps {name}`.")
     return " ".join(parts)
-
-
-def _reason_of(update: api.UpdateStatus) -> str:
-    return _DOCKER_PREAMBLE.sub("", update.message, count=1).rstrip(".")
 
 
 def _of_current_spec(state: ServiceState, tasks: Iterable[api.Task]) -> list[api.Task]:

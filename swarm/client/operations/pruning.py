@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.client import Client
+from swarm.model.reasons import has_added
 from swarm.model.stacks import owns_stack, stack_of_annotations
 
 
@@ -22,6 +23,6 @@ def may_prune_image(deployer: api.User | None, image: api.Image) -> bool:
     if deployer is None:
         return True
     stacks = [name.partition("/")[0] for name in image.names]
-    return image.who.partition(" ")[0] == deployer.spec.annotations.name and all(
+    return has_added(deployer, image) and all(
         owns_stack(deployer, stack) and not {".", ":"} & set(stack) for stack in stacks
     )

@@ -28,6 +28,7 @@ from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json
 from swarm.model.modes import mode_name, replicas_in
 from swarm.model.ports import group_ports
+from swarm.model.reasons import is_abandoned
 from swarm.model.reference import display_image
 from swarm.model.restart import streak_of
 from swarm.model.schedules import (
@@ -197,6 +198,7 @@ def volume_row(volume: api.Volume) -> Json:
         "hostname": volume.hostname,
         "bytes": volume.size_bytes if volume.HasField("size_bytes") else None,
         "status": volume.status,
+        "isAbandoned": is_abandoned(volume),
         "isLost": volume.is_lost,
         "backupAt": backup.last.taken_at_ns // NS_PER_MS,
         "backupBytes": backup.last.size_bytes,

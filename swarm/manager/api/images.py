@@ -130,7 +130,7 @@ class ImageMethods(ControlRequests):
         await self.commit(
             caller,
             request.request_id,
-            lambda: images.register(self.store, request.images, caller.who),
+            lambda: images.register(self.store, request.images, caller.who, caller.user_id),
         )
         return api.RegisterImagesResponse()
 

@@ -1,7 +1,7 @@
 """API views of stored objects, with computed fields added and secret fields removed."""
 
 from swarm import api
-from swarm.manager.core.orchestrator.depends_on import waited_for
+from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
@@ -63,7 +63,8 @@ def service_view(service: api.Service, store: Store) -> api.ServiceView:
         answer.desired_tasks = 0
     if service.run_skipped and is_job(answer.spec):
         answer.completed_tasks = answer.spec.replicated_job.total_completions
-    answer.waits_for.extend(waited_for(store, service))
+    answer.unmet_dependencies.extend(waited_for(store, service))
+    answer.waits_for.extend(map(describe_wait, answer.unmet_dependencies))
     return answer
 
 

@@ -228,6 +228,7 @@ class PrepareFailed:
     error: str
     refused: bool = False
     node_at_fault: bool = False
+    cause: api.TaskCause.ValueType = api.TASK_CAUSE_OTHER
 
 
 @dataclass(frozen=True, slots=True)

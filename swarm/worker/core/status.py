@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from swarm import api
 from swarm.worker.runtime.port import Exit, Started
 
 # These limits keep a status small, because it is stored for every task.
 _WORDS_MAX, _WORD_LENGTH_MAX = 32, 256
+
+
+class Failure(NamedTuple):
+    """The fields of a TaskStatus that say why the task has failed."""
+
+    error: str
+    cause: api.TaskCause.ValueType = api.TASK_CAUSE_OTHER
+    node_at_fault: bool = False
 
 
 def next_status(
@@ -43,12 +52,14 @@ def image_command(command: Sequence[str], container: api.ContainerSpec) -> Seque
     return [word[:_WORD_LENGTH_MAX] for word in words[:_WORDS_MAX]]
 
 
-def exit_error(end: Exit) -> str:
-    """Return the error message for a task whose container exited unsuccessfully.
+def failure_of(end: Exit) -> Failure:
+    """Return the failure of a task whose container exited unsuccessfully.
 
     Sources: swarmkit agent/exec/errors.go, moby exitError.
     """
     if end.exit_code is None:
-        return f"task: {end.message or 'nobody saw how it ended'}"
-    detail = "out of memory" if end.oom else end.message
-    return f"task: non-zero exit ({end.exit_code})" + (f": {detail}" if detail else "")
+        return Failure(f"task: {end.message or 'nobody saw how it ended'}")
+    error = f"task: non-zero exit ({end.exit_code})"
+    if end.oom:
+        return Failure(f"{error}: out of memory", api.TASK_CAUSE_OUT_OF_MEMORY)
+    return Failure(f"{error}: {end.message}" if end.message else error)

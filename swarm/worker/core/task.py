@@ -41,7 +41,7 @@ from swarm.worker.core.run import (
     why_forbidden,
 )
 from swarm.worker.core.secrets_configs import Dependencies, needs_files
-from swarm.worker.core.status import exit_error, image_command, next_status
+from swarm.worker.core.status import Failure, failure_of, image_command, next_status
 from swarm.worker.runtime.port import (
     ContainerState,
     Exit,
@@ -137,7 +137,8 @@ class TaskStateMachine:
         self._networks: tuple[TaskNetwork, ...] | None = None if node.has_router else ()
         self._started: Started | None = None
         self._health: HealthStatus | None = None
-        self._fault = ""  # The error to report if the agent itself decides to stop the task.
+        # The failure to report if the agent itself decides to stop the task.
+        self._fault: Failure | None = None
         self._stop_began: float | None = None
         self._waits = False
         self._watches_health = False
@@ -273,7 +274,7 @@ class TaskStateMachine:
             case events.PortsFailed(error=error):
                 self._rotation.open_failed()
                 if not self._is_ending:
-                    self._fault = error
+                    self._fault = Failure(error)
             case events.PortsDrained():
                 self._rotation.on_drained()
             case events.TaskQuiet():
@@ -338,7 +339,7 @@ class TaskStateMachine:
             self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", now_ns)
         else:
             error = "task: its container was removed from this node"
-            self._set_state(api.TASK_STATE_FAILED, self.status.message, now_ns, error)
+            self._set_state(api.TASK_STATE_FAILED, self.status.message, now_ns, Failure(error))
 
     def _on_admitted(self, now_ns: int) -> None:
         if self.phase is Phase.PREPARE_QUEUED:
@@ -359,7 +360,7 @@ class TaskStateMachine:
         assert self.spec is not None
         if not self._runs_already and (error := why_forbidden(self.spec, self.node)):
             self._finish_step(Phase.ENDED)
-            self._set_state(api.TASK_STATE_REJECTED, self.status.message, now_ns, error)
+            self._set_state(api.TASK_STATE_REJECTED, self.status.message, now_ns, Failure(error))
         elif self.phase is Phase.PREPARE_SAVING:
             try:
                 run = task_run(
@@ -387,9 +388,8 @@ class TaskStateMachine:
         if self.phase in (Phase.PREPARING, Phase.PREPARE_SAVING):
             self._finish_step(Phase.ENDED)
             state = api.TASK_STATE_REJECTED if failed.refused else api.TASK_STATE_FAILED
-            self._set_state(
-                state, "preparing", now_ns, failed.error, node_at_fault=failed.node_at_fault
-            )
+            failure = Failure(failed.error, failed.cause, failed.node_at_fault)
+            self._set_state(state, "preparing", now_ns, failure)
 
     def _task_started(self, started: Started) -> None:
         if self.phase is Phase.STARTING:
@@ -408,15 +408,14 @@ class TaskStateMachine:
             return
         state = api.TASK_STATE_REJECTED if failed.refused else api.TASK_STATE_FAILED
         error = f"starting container failed: {failed.error}"
-        self._set_state(
-            state, "starting", now_ns, error, failed.exit_code, node_at_fault=failed.node_at_fault
-        )
+        failure = Failure(error, api.TASK_CAUSE_START, failed.node_at_fault)
+        self._set_state(state, "starting", now_ns, failure, failed.exit_code)
 
     def _adoption_failed(self, error: str, now: float) -> None:
         """Retry taking over a running container, or fail the task if no attempts remain."""
         self._finish_step(Phase.CREATED)
         if self._retries.note_failure("start", now) >= ADOPTION_ATTEMPTS and not self._is_ending:
-            self._fault = f"task: cannot take over its container: {error}"
+            self._fault = Failure(f"task: cannot take over its container: {error}")
 
     def _on_exited(self, end: Exit, now_ns: int) -> None:
         if self.phase is not Phase.UP:
@@ -427,11 +426,11 @@ class TaskStateMachine:
         if self._fault:
             self._set_state(api.TASK_STATE_FAILED, "started", at_ns, self._fault, end.exit_code)
         elif self._to_stop:
-            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", at_ns, "", end.exit_code)
+            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", at_ns, None, end.exit_code)
         elif end.exit_code == 0:
-            self._set_state(api.TASK_STATE_COMPLETE, "finished", at_ns, "", 0)
+            self._set_state(api.TASK_STATE_COMPLETE, "finished", at_ns, None, 0)
         else:
-            self._set_state(api.TASK_STATE_FAILED, "started", at_ns, exit_error(end), end.exit_code)
+            self._set_state(api.TASK_STATE_FAILED, "started", at_ns, failure_of(end), end.exit_code)
 
     def _on_stopped(self, now_ns: int) -> None:
         self._retries.note_success("stop")
@@ -454,7 +453,7 @@ class TaskStateMachine:
         if self._is_ending:
             return
         if status is HealthStatus.UNHEALTHY and not self._health_is_advisory:
-            self._fault = "task: unhealthy container"
+            self._fault = Failure("task: unhealthy container", api.TASK_CAUSE_UNHEALTHY)
         elif self._shows_health_changes and self.status.container.health != self._health_word:
             # The task's state hasn't changed, so increase the timestamp to make managers accept
             # this status as newer than the previous one.
@@ -658,18 +657,16 @@ class TaskStateMachine:
         state: api.TaskState.ValueType,
         message: str,
         at_ns: int,
-        error: str = "",
+        failure: Failure | None = None,
         exit_code: int | None = None,
-        *,
-        node_at_fault: bool = False,
     ) -> None:
         """Advance the task's observed state, unless it is already further along or terminal."""
         if state <= self.status.state or self.status.state >= api.TASK_STATE_COMPLETE:
             return
         status = self._next_status(state, at_ns)
         status.message = message
-        status.err = error
-        status.node_at_fault = node_at_fault
+        if failure is not None:
+            status.err, status.cause, status.node_at_fault = failure
         if exit_code is not None:
             status.container.exit_code = exit_code
         self._put_status(status)

@@ -37,6 +37,8 @@ class RuntimeRefused(Exception):  # noqa: N818 - it is the verdict REJECTED
     def __init__(self, message: str, field: str = "") -> None:
         super().__init__(message)
         self.field = field
+        is_of_image = field in ("image", "registry_auth", "command", "user", "groups")
+        self.cause = api.TASK_CAUSE_IMAGE if is_of_image else api.TASK_CAUSE_OTHER
 
 
 class RuntimeFailed(Exception):  # noqa: N818 - it is the verdict FAILED

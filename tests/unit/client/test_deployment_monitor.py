@@ -55,12 +55,12 @@ class Shop(SmallCluster):
             self.pass_time(1)
         return self.has_converged(*names)
 
-    def end_newest(self, name, state=api.TASK_STATE_FAILED, error="exit 3"):
+    def end_newest(self, name, state=api.TASK_STATE_FAILED, error="exit 3", cause=0):
         """End the service's newest task, after any restart delay."""
         key = self.store.service_by_name(name).id
         while (task := self.live(key)[-1]).status.state != api.TASK_STATE_RUNNING:
             self.pass_time(1)
-        status = api.TaskStatus(state=state, err=error, timestamp_ns=self.now_ns)
+        status = api.TaskStatus(state=state, err=error, cause=cause, timestamp_ns=self.now_ns)
         change = api.Change(task_status=api.TaskStatusChange(task_id=task.id, status=status))
         self.commit(self.handle(self.apply([api.Transaction(changes=[change])]).changes))
         return task
@@ -133,14 +133,25 @@ def test_failures_before_the_wait_do_not_count(shop):
     assert shop.wait(70, "web")
 
 
-@pytest.mark.parametrize(("error", "tries"), [("No such image: x", 3), ("no such folder", 6)])
-def test_rejections_end_the_wait(shop, error, tries):
+@pytest.mark.parametrize(
+    ("error", "cause", "tries"),
+    [
+        ("manifest unknown", api.TASK_CAUSE_IMAGE, 3),
+        ("no such folder: /srv/photos", api.TASK_CAUSE_OTHER, 6),
+        ("no such folder: /srv/images", api.TASK_CAUSE_OTHER, 6),
+        ("no such folder: /srv/my image", api.TASK_CAUSE_OTHER, 6),
+        # Agents of release 0.2.0 give no cause.
+        ("No such image: x", api.TASK_CAUSE_UNSPECIFIED, 3),
+        ("no such folder: /srv/images", api.TASK_CAUSE_UNSPECIFIED, 6),
+    ],
+)
+def test_rejections_end_the_wait(shop, error, cause, tries):
     """Only after five rejections does the scheduler try another node, which may have the folder."""
     shop.deploy("web")
     shop.begin_wait()
     for _ in range(tries):
         assert not shop.has_converged("web")
-        shop.end_newest("web", api.TASK_STATE_REJECTED, error)
+        shop.end_newest("web", api.TASK_STATE_REJECTED, error, cause)
     with pytest.raises(DeploymentError, match=f"Service web can't start: {error}"):
         shop.has_converged("web")
 

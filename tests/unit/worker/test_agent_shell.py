@@ -120,7 +120,9 @@ async def test_locally_damaged_image_does_not_reject_task(tmp_path: Path, damage
     agent = an_agent(core, tmp_path, runtime, Images())
     agent.deliver(events.Wake())
     assert await core.heard.get() == events.Wake()
-    failed = events.PrepareFailed("t1", "a layer cannot be unpacked", refused=not damaged)
+    failed = events.PrepareFailed(
+        "t1", "a layer cannot be unpacked", refused=not damaged, cause=api.TASK_CAUSE_IMAGE
+    )
     assert await asyncio.wait_for(core.heard.get(), WAIT_S) == failed
     await agent.close()
 

@@ -8,7 +8,7 @@ from itertools import islice
 
 from swarm import api
 from swarm.manager.core.membership.quorum import count_voters
-from swarm.manager.core.orchestrator.depends_on import unmet_dependencies, waited_for
+from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.root_rotation import find_awaited
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
@@ -325,7 +325,7 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     if waiting := list(filter(needs_node, desired)):
         return _describe_unplaced(view, service, waiting)
     if service.held and not _waits_for_updates(view, service):
-        awaited = " and ".join(waited_for(view, service)) or "its dependencies"
+        awaited = " and ".join(map(describe_wait, waited_for(view, service))) or "its dependencies"
         return _warning(TASKS, f"This service waits for {awaited}", SERVICE_PATIENCE_NS)
     starting = [task for task in desired if _is_starting(view, spec, task, now_ns)]
     if not starting:
@@ -390,7 +390,7 @@ def _describe_unplaced(
 
 def _waits_for_updates(view: View, service: api.Service) -> bool:
     """Return True if the old version runs, and only waits for updates that are going well."""
-    others = (view.service_by_name(each.service_name) for each in unmet_dependencies(view, service))
+    others = (view.service_by_name(each.service_name) for each in waited_for(view, service))
     return bool(service.stable_revision) and all(
         other is not None
         and other.stable_revision

@@ -13,6 +13,7 @@ from itertools import takewhile
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
+from swarm.model.reasons import WORDS_BY_CONDITION
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import (
     SlotKey,
@@ -85,19 +86,14 @@ def must_wait(view: View, old: api.Service, new: api.Service, spec: api.ServiceS
     return (is_frozen(old) or not has_tasks) and not is_scaled_to_zero(spec)
 
 
-def waited_for(view: View, service: api.Service) -> list[str]:
-    """Describe each unmet dependency of a service, for example "db to be healthy"."""
-    return [_describe_wait(d) for d in unmet_dependencies(view, service)] if service.held else []
+def waited_for(view: View, service: api.Service) -> list[api.ServiceDependency]:
+    """Return the dependencies that hold the service back."""
+    return list(unmet_dependencies(view, service)) if service.held else []
 
 
-def _describe_wait(dependency: api.ServiceDependency) -> str:
-    match dependency.condition:
-        case api.DEPENDENCY_CONDITION_COMPLETED:
-            return f"{dependency.service_name} to complete"
-        case api.DEPENDENCY_CONDITION_HEALTHY:
-            return f"{dependency.service_name} to be healthy"
-        case _:
-            return f"{dependency.service_name} to run"
+def describe_wait(dependency: api.ServiceDependency) -> str:
+    """Return a text such as "db to be healthy"."""
+    return f"{dependency.service_name} {WORDS_BY_CONDITION[dependency.condition]}"
 
 
 def find_cycle(specs: Sequence[api.ServiceSpec]) -> list[str]:

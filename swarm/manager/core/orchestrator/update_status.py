@@ -121,10 +121,9 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
 
 def abort_canary(ctx: PassContext, service: api.Service, task: api.Task, reason: str) -> None:
     """Roll the service back because of one of its canaries, or pause if that isn't possible."""
-    because, status = _blame_task(task, reason), copy_with(service.update)
-    if problem := _roll_back(ctx, service, status, f"canary aborted {because}"):
-        status.state, status.message = api.UPDATE_STATE_PAUSED, f"update paused {because}{problem}"
-        _write_status(ctx, service, status)
+    status = copy_with(service.update, reason=reason)
+    if problem := _roll_back(ctx, service, status, f"canary aborted {_blame_task(task, reason)}"):
+        _pause_update(ctx, service, status, task, reason + problem)
 
 
 def _why_ended(task: api.Task) -> str:
@@ -184,16 +183,22 @@ def _apply_failure_action(
     config: api.UpdateConfig,
     task: api.Task,
 ) -> None:
-    because = _blame_task(task, _why_ended(task))
-    status.state, status.message = api.UPDATE_STATE_PAUSED, f"update paused {because}"
-    if service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
-        status.state = api.UPDATE_STATE_ROLLBACK_PAUSED
-        status.message = f"rollback paused {because}"
-    elif config.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
-        problem = _roll_back(ctx, service, status, f"update rolled back {because}")
-        if not problem:
-            return
-        status.message += problem
+    status.reason = reason = _why_ended(task)
+    if config.failure_action != api.UPDATE_FAILURE_ACTION_ROLLBACK or is_rolling_back(service):
+        _pause_update(ctx, service, status, task, reason)
+        return
+    message = f"update rolled back {_blame_task(task, reason)}"
+    if problem := _roll_back(ctx, service, status, message):
+        _pause_update(ctx, service, status, task, reason + problem)
+
+
+def _pause_update(
+    ctx: PassContext, service: api.Service, status: api.UpdateStatus, task: api.Task, reason: str
+) -> None:
+    back = is_rolling_back(service)
+    status.state = api.UPDATE_STATE_ROLLBACK_PAUSED if back else api.UPDATE_STATE_PAUSED
+    status.message = f"{'rollback' if back else 'update'} paused {_blame_task(task, reason)}"
+    status.reason = reason
     _write_status(ctx, service, status)
 
 

@@ -19,7 +19,7 @@ from swarm.manager.core.attention.problems import (
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator import rebalance
-from swarm.manager.core.orchestrator.depends_on import waited_for
+from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.scheduler.explain import (
     address_shortage,
@@ -83,7 +83,8 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 answer.running = count.running
                 answer.wanted = desired_tasks(service, spec, count.wanted)
                 answer.waiting.extend(_skipped_nodes(view, service, spec, tasks))
-            answer.waits_for.extend(waited_for(view, service))
+            answer.unmet_dependencies.extend(waited_for(view, service))
+            answer.waits_for.extend(map(describe_wait, answer.unmet_dependencies))
             found = problems_of_service(view, service, now_ns)
             answer.problems.extend(each for each in found if kind_of(each.id) != TASKS)
             notes = [

@@ -28,6 +28,7 @@ from swarm.manager.core.store.kinds import by_image
 from swarm.manager.core.validate import images
 from swarm.manager.core.validate.registry import without_address
 from swarm.manager.core.volumes.groups import group_of
+from swarm.model.reasons import has_added
 from swarm.model.reference import image_key
 from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks import owns_stack, stack_of_annotations, stack_of_name
@@ -176,15 +177,11 @@ def _check_image(view: View, user: api.User, change: RowChange) -> None:
     if change.new is None and change.old is not None:
         action = f"remove the image {images.short_id(change.old.id)}"
         # Each push leaves images without a name, and nothing says whose they are.
-        if not names and not (isinstance(change.old, api.Image) and _has_added(user, change.old)):
+        if not names and not (isinstance(change.old, api.Image) and has_added(user, change.old)):
             raise refuse(user, f"{action}, which somebody else has added")
         for row in images.revisions_needing(view, change.old.id):
             needed = f"{action}, because of {describe_row(row)}"
             require_stack(user, stack_of_row(view, row), needed)
-
-
-def _has_added(user: api.User, image: api.Image) -> bool:
-    return image.who.partition(" ")[0] == user.spec.annotations.name
 
 
 def check_image_name(view: View, user: api.User, name: str) -> None:

@@ -70,7 +70,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Schedule: "expression timezone suspended due_ns next_ns previous_run failed_run",
     api.Run: "number state due_ns started_at_ns ended_at_ns",
     api.ServiceView: "service spec running_tasks desired_tasks completed_tasks spec_created_at_ns "
-    "waits_for",
+    "waits_for unmet_dependencies",
     api.Task: "id meta service_id service_name slot node_id revision desired_state status "
     "start_after_ns running_at_ns replaces addresses failures failing_since_ns outgoing run "
     "volumes stranded_id",
@@ -85,11 +85,11 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.NetworkSpec: "annotations subnet gateway attachable internal encrypted ingress bridge "
     "ip_range local_scope",
     api.Image: "id meta names config_digest blobs created_at_ns architecture os labels who "
-    "keeper_node_ids platforms registry_digests build_digests",
+    "user_id keeper_node_ids platforms registry_digests build_digests",
     api.GetImageResponse: "image layer_bytes",
     # `volume prune` skips other stacks' volumes, because it doesn't see that they are dangling.
     api.Volume: "name node_id driver created_at_ns labels in_use hostname id meta status is_lost "
-    "size_bytes",
+    "is_abandoned size_bytes",
     api.TransferView: "transfer hostname to_hostname services progress",
     api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",
     api.BackupTarget: "id meta name",

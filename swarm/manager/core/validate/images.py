@@ -159,7 +159,9 @@ def find_by_name(view: View, text: str) -> api.Image | None:
     return view.get_by_name(api.Image, reference.with_default_tag().familiar)
 
 
-def register(view: View, images: Collection[api.Image], who: str) -> api.Transaction:
+def register(
+    view: View, images: Collection[api.Image], who: str, user_id: str = ""
+) -> api.Transaction:
     """Build a transaction to register the images that a node loaded, pulled or built.
 
     A tag that is already in use is moved to the new image. Raise InvalidRequest for invalid tags,
@@ -177,7 +179,7 @@ def register(view: View, images: Collection[api.Image], who: str) -> api.Transac
             row = copy_with(image)
             row.names[:] = dict.fromkeys(names)
             row.keeper_node_ids[:] = dict.fromkeys(image.keeper_node_ids)
-            row.who = who
+            row.who, row.user_id = who, user_id
             # A hostile node could otherwise pass its image off as the result of a user's build.
             row.ClearField("build_digests")
         else:

@@ -135,6 +135,7 @@ def _with_record(
     transfers = find_transfers(view, [volume.name], volume.node_id)
     remarks = ["abandoned" if record.abandoned else "", status, *map(_describe_state, transfers)]
     shown = copy_with(volume, status=", ".join(filter(None, remarks)))
+    shown.is_abandoned = record.abandoned
     shown.ClearField("backup")
     if record.backup.attempted_at_ns:
         shown.backup.CopyFrom(record.backup)

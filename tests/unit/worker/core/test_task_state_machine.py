@@ -63,6 +63,7 @@ def test_task_exit_is_reported_with_dockers_messages(world, code, fields, state,
     world.pass_time(1)
     status = world.status("t1")
     assert (status.state, status.message, status.err) == (state, message, err)
+    assert (status.cause == api.TASK_CAUSE_OUT_OF_MEMORY) == ("oom" in fields)
     assert status.container.HasField("exit_code") == (code is not None)
     assert "t1" in world.containers, "kept for its logs"
     world.withdraw("t1")
@@ -108,6 +109,7 @@ def test_a_start_that_fails_fails_the_task(world):
     assert world.status("t1").state == api.TASK_STATE_FAILED
     assert world.status("t1").err == "starting container failed: exec: no such file"
     assert world.status("t1").container.exit_code == 127
+    assert world.status("t1").cause == api.TASK_CAUSE_START
 
 
 def test_a_task_with_a_health_check_runs_once_it_is_healthy(world):
@@ -129,6 +131,7 @@ def test_an_unhealthy_task_is_stopped_and_fails(world):
     world.pass_time(1)
     status = world.status("t1")
     assert (status.state, status.err) == (api.TASK_STATE_FAILED, "task: unhealthy container")
+    assert status.cause == api.TASK_CAUSE_UNHEALTHY
     assert status.container.exit_code == 143
 
 

@@ -75,7 +75,7 @@ function useVolumes() {
   const mountsByKey = Map.groupBy(mounts, (mount) => mount.key);
   const rows = answer.volumes.map((volume) => {
     const found = [volume, ...(mountsByKey.get(volume.id) ?? []), ...(mountsByKey.get(volume.name) ?? [])];
-    const ids = volume.status.includes("abandoned") ? [] : new Set(found.map((one) => one.serviceId));
+    const ids = volume.isAbandoned ? [] : new Set(found.map((one) => one.serviceId));
     const users = [...ids].map((id) => cluster.services.get(id)).filter(Boolean);
     return { ...volume, users, transfer: answer.transfers[volume.id] };
   });

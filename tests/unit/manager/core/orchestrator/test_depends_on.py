@@ -7,7 +7,6 @@ import pytest
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import (
     unmet_dependencies,
-    waited_for,
 )
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.messages import copy_with
@@ -111,9 +110,9 @@ def test_failure_does_not_count_as_completion(cluster):
     create_held(cluster, "web", ["migrate"], api.DEPENDENCY_CONDITION_COMPLETED)
     cluster.report(cluster.tasks("migrate")[0], api.TASK_STATE_FAILED)
     assert not cluster.tasks("web")
-    assert waited_for(cluster.store, cluster.store.service("web")) == ["migrate to complete"]
     answer = explain(cluster.store, api.ExplainRequest(service="web"), cluster.now_ns)
     assert answer.waits_for == ["migrate to complete"]
+    assert [unmet.service_name for unmet in answer.unmet_dependencies] == ["migrate"]
     assert not explain(
         cluster.store, api.ExplainRequest(service="migrate"), cluster.now_ns
     ).waits_for

@@ -205,6 +205,17 @@ def test_access_from_an_admin_is_neither_kept_nor_restored(cluster: StacksWithUs
     refusal(cluster, lambda: stack_rollback.rollback(store, request, cluster.ids, "")[0])
 
 
+def test_namesake_of_a_deployer_keeps_unnamed_images(cluster: StacksWithUsers) -> None:
+    def remove(key: str) -> None:
+        removal = images.remove(cluster.store, key, False, "ci")
+        cluster.write(cluster.deployer, lambda: removal.transaction)
+
+    remove(cluster.load_image(cluster.deployer))
+    foreign = cluster.load_image(api.Caller(kind=api.CALLER_KIND_SOCKET, who="ci"))
+    with pytest.raises(Refused, match="somebody else has added"):
+        remove(foreign)
+
+
 def test_deployer_changes_only_own_image_names(cluster: StacksWithUsers) -> None:
     store, deployer = cluster.store, cluster.deployer
     cluster.add_user("old", stacks=["shop-old"])
