@@ -122,7 +122,8 @@ def _task_name(placed: api.PlacedTask) -> str:
 
 
 def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
-    failed = failed_times(slot.failures, slot.failing_since_ns) if slot.failures > 1 else "failed"
+    is_counted = slot.failures > 1 and slot.failing_since_ns
+    failed = failed_times(slot.failures, slot.failing_since_ns) if is_counted else "failed"
     yield f"{replica_name(slot.service_name, slot.slot)} {failed}. The last attempts:"
     for attempt in slot.attempts:
         status = attempt.status

@@ -3,6 +3,7 @@
 from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
+from swarm.model.ports import uses_traefik
 
 
 def recommend_lbswarm(spec: api.ServiceSpec, fields: Fields) -> list[Note]:
@@ -12,7 +13,7 @@ def recommend_lbswarm(spec: api.ServiceSpec, fields: Fields) -> list[Note]:
     """
     labels = {key.lower(): value.lower() for key, value in spec.annotations.labels.items()}
     if (
-        labels.get("traefik.enable") != "true"
+        not uses_traefik(labels)
         or spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR
         or any(key.endswith(".lbswarm") or ".loadbalancer.sticky" in key for key in labels)
     ):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.model.docker.enum_names import PROTOCOL
@@ -70,3 +70,13 @@ def _extends_run(run: list[api.PortConfig], port: api.PortConfig) -> bool:
     if len(run) == 1:
         return step in (0, 1)
     return step == (0 if first.target_port == last.target_port else 1)
+
+
+def is_server(spec: api.ServiceSpec) -> bool:
+    """Return True if clients outside the cluster have an address for the service."""
+    return bool(spec.endpoint.ports) or uses_traefik(spec.annotations.labels)
+
+
+def uses_traefik(labels: Mapping[str, str]) -> bool:
+    values = (value for key, value in labels.items() if key.lower() == "traefik.enable")
+    return any(value.lower() in ("1", "t", "true") for value in values)

@@ -108,7 +108,7 @@ def streak_of(task: api.Task, now_ns: int) -> FailureStreak:
 
     An exit code of 0 or a long run ends a streak. The loss of a node neither ends nor extends it.
     """
-    until_ns = _ended_at_ns(task) if is_terminal(task) else now_ns
+    until_ns = ended_at_ns(task) if is_terminal(task) else now_ns
     has_recovered = 0 < task.running_at_ns <= until_ns - RECOVERED_AFTER_NS
     streak = FailureStreak()
     if not has_recovered and task.status.state != api.TASK_STATE_COMPLETE:
@@ -149,11 +149,16 @@ def _count_attempts(task: api.Task, policy: api.RestartPolicy) -> int:
     window_ns = policy.window_ns
     if is_window_too_short(policy):
         window_ns += policy.max_attempts * delay_ns(policy)
-    since = _ended_at_ns(task) - window_ns
+    since = ended_at_ns(task) - window_ns
     return sum(at > since for at in task.restarts_at_ns)
 
 
-def _ended_at_ns(task: api.Task) -> int:
+def lifetime_ns(task: api.Task) -> int:
+    """Return how long an ended task has run."""
+    return ended_at_ns(task) - task.running_at_ns if task.running_at_ns else 0
+
+
+def ended_at_ns(task: api.Task) -> int:
     """Return the task's end time, using the leader's timestamp if the worker's clock is off."""
     said_ns, stored_ns = task.status.timestamp_ns, task.meta.updated_at_ns
     began_ns = max(task.running_at_ns, task.meta.created_at_ns)

@@ -1,5 +1,6 @@
 """Helpers for task states and names, shared by managers and clients."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from swarm import api
@@ -26,6 +27,14 @@ def slot_key_of(service_id: str, slot: int, node_id: str) -> SlotKey:
     return SlotKey(service_id, slot, "" if slot else node_id)
 
 
+def group_by_slot(tasks: Iterable[api.Task]) -> list[list[api.Task]]:
+    """Return the tasks of each replica in their given order. The replicas are sorted."""
+    tasks_by_slot: dict[SlotKey, list[api.Task]] = {}
+    for task in tasks:
+        tasks_by_slot.setdefault(slot_key(task), []).append(task)
+    return [tasks_by_slot[key] for key in sorted(tasks_by_slot)]
+
+
 def task_name(task: api.Task) -> str:
     """Return the task's name as `service ps` shows it."""
     return f"{task.service_name}.{task.slot or task.node_id}"
@@ -39,6 +48,13 @@ def is_terminal(task: api.Task) -> bool:
 def has_failed(task: api.Task) -> bool:
     """Return True if the task has failed or was rejected."""
     return task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+
+
+def why_ended(status: api.TaskStatus) -> str:
+    """Say how a task has ended by itself, on one line and without a full stop."""
+    if status.state == api.TASK_STATE_COMPLETE:
+        return "its command ended with exit code 0"
+    return " ".join(status.err.split()).rstrip(".") or "it failed"
 
 
 def is_excused(task: api.Task) -> bool:
@@ -66,6 +82,12 @@ def is_healthy(task: api.Task, spec: api.ServiceSpec) -> bool:
     # Unless its health is advisory, a task is running only while it is healthy.
     is_advisory = spec.task.container.health_is_advisory
     return not is_advisory or task.status.container.health in ("", "healthy")
+
+
+def runs_unhealthy(task: api.Task) -> bool:
+    """Return True if an advisory health check fails. Any other check would end the task."""
+    status = task.status
+    return status.state == api.TASK_STATE_RUNNING and status.container.health == "unhealthy"
 
 
 def health_remark(health: str) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from swarm import api
 from swarm.model.containers import has_started
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_process
+from swarm.model.tasks import has_failed, has_process
 
 UPDATING_MESSAGE = "update in progress"
 
@@ -79,6 +79,21 @@ def is_rolling_back(service: api.Service) -> bool:
 def was_rolled_back(service: api.Service) -> bool:
     """Return True if the latest update failed, and the cluster has rolled it back."""
     return is_rolling_back(service) and not service.previous_revision
+
+
+def last_of_update(service: api.Service, tasks: Iterable[api.Task]) -> api.Task | None:
+    """Return the task that has made the update fail, if it is still kept. They are oldest first."""
+    # A rollback has already restored the old revision, so the task has another one.
+    is_undone = is_rolling_back(service) and not is_paused(service)
+    updated = [
+        task
+        for task in tasks
+        if task.by_update
+        and task.meta.created_at_ns >= service.update.started_at_ns
+        and (task.revision != service.task_revision) == is_undone
+    ]
+    ended = [t for t in updated if has_failed(t) or t.status.state == api.TASK_STATE_COMPLETE]
+    return next(reversed(ended or updated), None)
 
 
 def last_started(tasks: Iterable[api.Task]) -> api.Task | None:

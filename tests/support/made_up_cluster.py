@@ -20,7 +20,8 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.host.keepalive import SERVER_KEEPALIVE
-from swarm.model.messages import copy_with
+from swarm.manager.core.store import Store
+from swarm.manager.core.store.objects import wrap
 from swarm.model.usage import USAGE_POINTS
 
 TASKS_PER_SERVICE = 20
@@ -39,6 +40,7 @@ class MadeUpCluster:
         self._moves_per_s = changes_per_s / _CHANGES_PER_MOVE
         self._stopped = threading.Event()
         self._added: list[api.Object] = []
+        self._problems = api.WatchProblemsResponse()
         self._nodes = [self._make_node(number) for number in range(nodes)]
         self._services = [
             api.Service(id=self._new_id(), name=f"{text}app-{number}", revision=1, task_revision=1)
@@ -50,21 +52,17 @@ class MadeUpCluster:
             for slot in range(TASKS_PER_SERVICE)
         ]
 
-    def add_service(self, service: api.Service, spec: api.ServiceSpec, *tasks: api.Task) -> None:
-        """Add a service whose tasks stay as they are given."""
-        service = copy_with(service, id=self._new_id(), revision=1, task_revision=1)
-        revision = api.ServiceRevision(id=f"{service.id}.1", spec=spec)
-        self._added += [api.Object(service=service), api.Object(service_revision=revision)]
-        for slot, changes in enumerate(tasks, 1):
-            task = self._make_task(service.id, slot, api.TASK_STATE_RUNNING)
-            task.MergeFrom(changes)
-            self._added.append(api.Object(task=task))
+    def add_rows(self, store: Store, problems: list[api.Problem]) -> None:
+        """Add a store's nodes, services and tasks, which stay as they are."""
+        kinds = (api.Node, api.Service, api.ServiceRevision, api.Task)
+        self._added += [wrap(row) for kind in kinds for row in store.rows(kind)]
+        self._problems.problems.extend(problems)
 
     @contextmanager
     def serve(self, socket: Path) -> Generator[dict[str, str]]:
         """Listen on the socket, and yield an environment that points swarmctl to it."""
         streams = {"Watch": _serve(self._watch), "WatchManagers": _serve(self._watch_managers)}
-        streams["WatchProblems"] = _serve(lambda: iter([api.WatchProblemsResponse()]))
+        streams["WatchProblems"] = _serve(lambda: iter([self._problems]))
         empty_answer = grpc.unary_unary_rpc_method_handler(lambda *_: b"")
         admin = api.GetCallerResponse(user=api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN)))
         streams["GetCaller"] = grpc.unary_unary_rpc_method_handler(

@@ -37,6 +37,7 @@ class Problem(_message.Message):
     NOTIFY_AFTER_NS_FIELD_NUMBER: _builtins.int
     EPISODE_FIELD_NUMBER: _builtins.int
     CAUSE_ID_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """KIND:SUBJECT_ID. It stays the same for as long as the problem lasts."""
     subject: _builtins.str
@@ -56,6 +57,8 @@ class Problem(_message.Message):
     """If the problem is about an event such as a job's run, this tells one event from the next."""
     cause_id: _builtins.str
     """The id of a problem that causes this one, and whose text mentions it."""
+    task_id: _builtins.str
+    """The id of a failed or unhealthy task, whose log may say more."""
     def __init__(
         self,
         *,
@@ -70,10 +73,11 @@ class Problem(_message.Message):
         notify_after_ns: _builtins.int = ...,
         episode: _builtins.int = ...,
         cause_id: _builtins.str = ...,
+        task_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -126,8 +126,8 @@ class Release(_message.Message):
 
     @_builtins.property
     def result(self) -> Global___ReleaseResult:
-        """The result is stored when the next release replaces this one, or when a user changes the
-        tasks of one of its services. Until then, it is computed for each request.
+        """The result is stored when the release succeeds, when the next one replaces it, or when a user
+        changes the tasks of one of its services. Until then, it is computed for each request.
         """
 
     def __init__(

@@ -23,7 +23,7 @@ from swarm.client.operations.service_states import (
 )
 from swarm.model.reasons import cause_of
 from swarm.model.schedules import is_scheduled
-from swarm.model.tasks import has_exited, has_failed, is_healthy, slot_key
+from swarm.model.tasks import has_exited, has_failed, runs_unhealthy, slot_key
 
 
 class Startup:
@@ -50,7 +50,9 @@ class Startup:
         self.running_before = {state.name for state in before if state.running_tasks}
         self._known_task_ids = {task.id for state in before for task in state.tasks}
         revisions = {(state.view.service.id, state.view.service.revision) for state in before}
-        self._monitor = DeploymentMonitor(before, revisions, verify_s=0, scaling=scaling)
+        self._monitor = DeploymentMonitor(
+            before, revisions, verify_s=0, scaling=scaling, awaits_health=must_run
+        )
         self._must_run = must_run
         self._quiet = quiet
         self._started: set[str] = set()
@@ -110,11 +112,6 @@ class Startup:
 
     def _ingest_states(self, states: Sequence[ServiceState]) -> None:
         self._monitor.ingest_states(states, time.time_ns())
-        for state in filter(self._awaits_health, states):
-            progress = self._progress(state)
-            view = progress.view._replace(message="waits for its health check")
-            if not progress.view.message:
-                self._monitor.progress_by_name[state.name] = progress._replace(view=view)
         state_by_name = {state.name: state for state in states}
         for state in states:
             for needed in state.view.spec.depends_on if state.view.service.held else ():
@@ -126,16 +123,14 @@ class Startup:
             return self._progress(state).converged
         is_update = state.name in self.running_before
         for task in self._failed_tasks(state, must_be_healthy=self._must_run or is_update):
-            is_old = task.id in self._known_task_ids and _runs_unhealthy(task)
+            is_old = task.id in self._known_task_ids and runs_unhealthy(task)
             if self._must_run or not (is_old or _is_plain_exit(task)):
                 message = f"container {state.label_of(task)} {_describe_failure(task)}"
                 raise self._monitor.build_error(state, message, task)
-        if self._awaits_health(state):
-            return False
         progress = self._progress(state)
         if progress.converged:
             return True
-        is_awaited_job = state.name in self._monitor.completing_names
+        is_awaited_job = progress.view.job and state.name in self._monitor.awaited_names
         if self._must_run or is_update or is_awaited_job or state.view.service.held:
             return False
         slots = {
@@ -178,14 +173,8 @@ class Startup:
         return [
             task
             for task in self._new_tasks(state)
-            if (has_failed(task) and not is_judged) or (must_be_healthy and _runs_unhealthy(task))
+            if (has_failed(task) and not is_judged) or (must_be_healthy and runs_unhealthy(task))
         ]
-
-    def _awaits_health(self, state: ServiceState) -> bool:
-        return self._must_run and any(
-            task.status.state == api.TASK_STATE_RUNNING and not is_healthy(task, state.view.spec)
-            for task in self._new_tasks(state)
-        )
 
     def _progress(self, state: ServiceState) -> Convergence:
         return self._monitor.progress_by_name[state.name]
@@ -211,18 +200,13 @@ class Startup:
                 )
 
 
-def _runs_unhealthy(task: api.Task) -> bool:
-    status = task.status
-    return status.state == api.TASK_STATE_RUNNING and status.container.health == "unhealthy"
-
-
 def _is_plain_exit(task: api.Task) -> bool:
     """Return True if the task's program has ended by itself, and not for being unhealthy."""
     return has_exited(task) and cause_of(task.status) != api.TASK_CAUSE_UNHEALTHY
 
 
 def _describe_failure(task: api.Task) -> str:
-    if _runs_unhealthy(task) or cause_of(task.status) == api.TASK_CAUSE_UNHEALTHY:
+    if runs_unhealthy(task) or cause_of(task.status) == api.TASK_CAUSE_UNHEALTHY:
         return "is unhealthy"
     if not has_exited(task):
         return f"can't run: {task.status.err}"

@@ -1,7 +1,7 @@
 """Decide from successive readings of services whether a change to them has succeeded or failed.
 
-All commands that wait for services share these rules. This module makes no calls and reads no
-clock.
+`swarm.model.health` says whether a service works. This module adds what belongs to one command: the
+failures that it ignores, and when it gives up. It makes no calls and reads no clock.
 """
 
 from __future__ import annotations
@@ -9,28 +9,28 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 
 from swarm import api
 from swarm.client import SwarmError
-from swarm.client.operations.progress import (
-    Convergence,
-    progress_of,
-    timeout_message,
-    why_ended,
-)
+from swarm.client.operations.progress import Convergence, progress_of, timeout_message
 from swarm.client.operations.service_states import ServiceState, ended_task_ids
 from swarm.model import defaults
 from swarm.model.containers import is_container
-from swarm.model.modes import is_job, is_scaled_to_zero
+from swarm.model.health import (
+    Phase,
+    ReplicaState,
+)
 from swarm.model.reasons import cause_of, reason_of, unmet_of
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import (
     SlotKey,
     container_name_of,
-    has_failed,
     is_desired_running,
     is_terminal,
+    runs_unhealthy,
     slot_key,
+    why_ended,
 )
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import (
@@ -40,7 +40,7 @@ from swarm.model.updates import (
     in_progress,
     is_canary_waiting,
     is_paused,
-    is_rolling_back,
+    last_of_update,
 )
 
 # The wait ends after this many failures in a row of a replica that would be restarted forever.
@@ -60,23 +60,25 @@ class DeploymentError(SwarmError):
 class DeploymentMonitor:
     """Judges services while a command waits for them.
 
-    `before` holds their earlier states. Tasks that had ended by then don't count, because the user
-    may have removed the cause. A rollback is a failure, unless it led to a pair of service ID and
-    revision in `wanted_revisions`.
+    `before` holds their earlier states. Tasks that had ended or were unhealthy by then don't count,
+    because the user may have removed the cause. A rollback is a failure, unless it led to a pair of
+    service ID and revision in `wanted_revisions`.
 
     A new task must stay up for the service's `--update-monitor`. `verify_s` shortens that time for
     replicas that haven't failed. With `scaling`, the change has left the tasks' spec alone, so it
     needn't wait for an update that is paused, held or has a canary. An update whose canaries run
-    has converged, and so have the services that wait for it.
+    has converged, and so have the services that wait for it. Without `awaits_health`, a task that
+    runs needn't pass its health check.
     """
 
     def __init__(
         self,
-        before: Iterable[ServiceState],
+        before: Sequence[ServiceState],
         wanted_revisions: Collection[tuple[str, int]] = (),
         *,
         verify_s: float = math.inf,
         scaling: bool = False,
+        awaits_health: bool = True,
     ) -> None:
         self._counted_ids = ended_task_ids(before)
         self._wanted_revisions = wanted_revisions
@@ -84,12 +86,15 @@ class DeploymentMonitor:
         self._scaling = scaling
         self._failures_by_slot = Counter[SlotKey]()
         self._rejections_by_place = Counter[tuple[SlotKey, str]]()
-        self._running_since_ns_by_task: dict[str, int] = {}
-        self._is_first_reading = True
+        unhealthy = (task for state in before for task in state.tasks if runs_unhealthy(task))
+        since_ns = max((task.meta.created_at_ns + 1 for task in unhealthy), default=0)
+        self._checked_since_ns = since_ns if awaits_health and not scaling else math.inf
+        self._last_start_ns = _last_start_ns(before)
+        self._leader_ahead_ns = 0
         self._state_by_name: dict[str, ServiceState] = {}
         self.progress_by_name: dict[str, Convergence] = {}
-        # These services must complete before others can start.
-        self.completing_names: set[str] = set()
+        # Other services depend on the completion of these.
+        self.awaited_names: set[str] = set()
         # The time at which the next task will have stayed up long enough.
         self.next_verified_ns = math.inf
 
@@ -97,9 +102,13 @@ class DeploymentMonitor:
         """Update `progress_by_name` from a new reading. `now_ns` is the client's Unix time."""
         self._state_by_name = {state.name: state for state in states}
         self.next_verified_ns = math.inf
-        self.completing_names = _find_completing(states)
+        self.awaited_names = awaited_to_complete(state.view.spec for state in states)
+        # Our clock may differ from the leader's. A task that has just started shows by how much.
+        started_ns = _last_start_ns(states)
+        if started_ns > min(self._last_start_ns, now_ns + self._leader_ahead_ns):
+            self._last_start_ns, self._leader_ahead_ns = started_ns, started_ns - now_ns
+        now_ns += self._leader_ahead_ns
         self.progress_by_name = {state.name: self._judge(state, now_ns) for state in states}
-        self._is_first_reading = False
 
     def check_services(self, names: Iterable[str]) -> None:
         """Raise DeploymentError if one of the services has failed, or one that it waits for."""
@@ -145,26 +154,26 @@ class DeploymentMonitor:
         return self.build_error(state, message, _last_ended(state) or running)
 
     def _judge(self, state: ServiceState, now_ns: int) -> Convergence:
-        must_complete = state.name in self.completing_names
         is_halted = self._scaling and _is_update_halted(state.view.service)
         canary = self._describe_canary_wait(state)
-        any_version = is_halted or bool(canary)
-        progress = progress_of(
-            state.view, state.task_views, must_complete=must_complete, any_version=any_version
+        criteria = replace(
+            state.criteria,
+            now_ns=now_ns,
+            checked_since_ns=math.inf if is_container(state.view.spec) else self._checked_since_ns,
+            is_awaited=state.name in self.awaited_names,
+            any_version=is_halted or bool(canary),
+            trial_max_ns=self._verify_s * NS_PER_SECOND,
         )
+        progress = progress_of(criteria, state.tasks)
         if canary and state.view.service.held and not is_halted:
             return progress._replace(converged=True, ended="", canary=canary)
         warnings = [*progress.warnings, *_describe_lost_tasks(state.task_views)]
         if is_halted and not canary:
             warnings += describe_halted_update(state.view.service)
-        progress = progress._replace(warnings=warnings, canary=canary)
-        verified_ns = self._verified_at_ns(state, now_ns)
-        if not progress.converged or progress.view.job or verified_ns <= now_ns:
-            return progress
-        self.next_verified_ns = min(self.next_verified_ns, verified_ns)
-        seconds = math.ceil((verified_ns - now_ns) / NS_PER_SECOND)
-        view = progress.view._replace(verify_seconds=seconds)
-        return progress._replace(converged=False, view=view)
+        if progress.health.phase is Phase.ON_TRIAL:
+            ends_ns = progress.health.trial_ends_ns - self._leader_ahead_ns
+            self.next_verified_ns = min(self.next_verified_ns, ends_ns)
+        return progress._replace(warnings=warnings, canary=canary)
 
     def _describe_canary_wait(self, state: ServiceState) -> str:
         """Say which canary must be promoted before the service's update continues, if any."""
@@ -173,25 +182,6 @@ class DeploymentMonitor:
                 held = f"Service {state.name} waits until the canary of {other.name} is promoted."
                 return describe_canary(other.view.service) if other is state else held
         return ""
-
-    def _verified_at_ns(self, state: ServiceState, now_ns: int) -> int:
-        """Return the time at which all running tasks will have stayed up long enough."""
-        monitor_ns = state.view.spec.update.monitor_ns
-        short_ns = int(min(monitor_ns, self._verify_s * NS_PER_SECOND))
-        failed_slots = {slot_key(task) for task in _failed_tasks(state)}
-        verified_ns = 0
-        for task in () if is_container(state.view.spec) else state.running_tasks:
-            if not (task.running_at_ns and is_desired_running(task)):
-                continue
-            # The leader's clock may differ from ours, so it is used only if there is no other way.
-            first_ns = min(task.running_at_ns, now_ns) if self._is_first_reading else now_ns
-            since_ns = self._running_since_ns_by_task.setdefault(task.id, first_ns)
-            is_canary = task.slot in state.view.service.canary.slots
-            if task.failures or slot_key(task) in failed_slots or is_canary:
-                verified_ns = max(verified_ns, since_ns + monitor_ns)
-            elif task.status.container.health != "healthy":
-                verified_ns = max(verified_ns, since_ns + short_ns)
-        return verified_ns
 
     def _with_dependencies(self, names: Iterable[str]) -> list[ServiceState]:
         """Return the services, and the ones that they wait for directly or indirectly."""
@@ -213,14 +203,16 @@ class DeploymentMonitor:
         if is_paused(service):
             if self._scaling:
                 return
-            raise self.build_error(state, _describe_pause(state), _last_of_update(state))
+            raise self.build_error(
+                state, _describe_pause(state), last_of_update(service, state.tasks)
+            )
         is_wanted = (service.id, service.revision) in self._wanted_revisions
         if update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED and not is_wanted:
             message = (
                 f"service update rolled back: {reason_of(update)}. "
                 f"Service {name} is back at its old version. Fix the cause, and update it again."
             )
-            raise self.build_error(state, message, _last_of_update(state))
+            raise self.build_error(state, message, last_of_update(service, state.tasks))
 
     def _check_not_stopped(self, state: ServiceState) -> None:
         """Raise DeploymentError if a user has stopped a job that another service waits for."""
@@ -236,15 +228,15 @@ class DeploymentMonitor:
 
     def _is_starting(self, state: ServiceState) -> bool:
         progress = self.progress_by_name[state.name]
-        return not (
-            progress.converged or state.view.service.held or progress.view.message
-        ) and not _failed_tasks(state)
+        is_waiting = progress.health.phase in (Phase.HELD, Phase.UNPLACED)
+        is_unwell = any(one.streak.failures or one.is_broken for one in progress.health.replicas)
+        return not (progress.converged or is_waiting or is_unwell)
 
     def _count_failures(self, state: ServiceState, *, is_early: bool) -> None:
         """Count the new failures, and raise DeploymentError if a replica fails too often."""
         progress, name = self.progress_by_name[state.name], state.name
         # During an update, its failure action decides. A migration's update ignores failures.
-        is_updating = in_progress(state.view.service) and name not in self.completing_names
+        is_updating = in_progress(state.view.service) and not progress.view.job
         for task in _failed_tasks(state):
             if task.id in self._counted_ids:
                 continue
@@ -256,10 +248,14 @@ class DeploymentMonitor:
             is_rejected = task.status.state == api.TASK_STATE_REJECTED
             problem = "can't start" if is_rejected else "keeps failing"
             message = (
-                f"Service {name} {problem}: {why_ended(task).rstrip('.')}. It keeps trying until "
+                f"Service {name} {problem}: {why_ended(task.status)}. It keeps trying until "
                 f"you update it or run `swarmctl service rm {name}`."
             )
             raise self.build_error(state, message, task)
+        for replica in () if is_early else progress.health.replicas:
+            if replica.state is ReplicaState.UNHEALTHY:
+                message = f"Service {name} runs, but fails its health check."
+                raise self.build_error(state, message, replica.task)
 
     def _has_failed_too_often(self, state: ServiceState, task: api.Task) -> bool:
         key, is_rejected = slot_key(task), task.status.state == api.TASK_STATE_REJECTED
@@ -279,16 +275,8 @@ class DeploymentMonitor:
         return is_old_problem or self._failures_by_slot[key] >= limit
 
 
-def _find_completing(states: Sequence[ServiceState]) -> set[str]:
-    """Return the names of the services that run once, and must complete before others start."""
-    awaited = awaited_to_complete(state.view.spec for state in states)
-    return {
-        state.name
-        for state in states
-        if state.name in awaited
-        and state.view.spec.task.restart.condition != api.RESTART_CONDITION_ANY
-        and not is_scaled_to_zero(state.view.spec)
-    }
+def _last_start_ns(states: Iterable[ServiceState]) -> int:
+    return max((v.task.running_at_ns for state in states for v in state.task_views), default=0)
 
 
 def _describe_lost_tasks(views: Iterable[api.TaskView]) -> Iterator[str]:
@@ -351,30 +339,8 @@ def _of_current_spec(state: ServiceState, tasks: Iterable[api.Task]) -> list[api
 
 def _failed_tasks(state: ServiceState) -> list[api.Task]:
     """Return the tasks of the current spec that ended although they shouldn't have."""
-    spec = state.view.spec
-    must_stay_up = spec.task.restart.condition == api.RESTART_CONDITION_ANY and not is_job(spec)
-    return [
-        task
-        for task in _of_current_spec(state, state.tasks)
-        if has_failed(task) or (must_stay_up and task.status.state == api.TASK_STATE_COMPLETE)
-    ]
+    return list(filter(state.criteria.is_failure, _of_current_spec(state, state.tasks)))
 
 
 def _last_ended(state: ServiceState) -> api.Task | None:
     return next(reversed(_failed_tasks(state)), None)
-
-
-def _last_of_update(state: ServiceState) -> api.Task | None:
-    """Return the task that has made the service's update fail, if it is still in the history."""
-    service = state.view.service
-    # A rollback has already restored the old revision, so the task has another one.
-    is_undone = is_rolling_back(service) and not is_paused(service)
-    tasks = [
-        task
-        for task in state.tasks
-        if task.by_update
-        and task.meta.created_at_ns >= service.update.started_at_ns
-        and (task.revision != service.task_revision) == is_undone
-    ]
-    ended = [t for t in tasks if has_failed(t) or t.status.state == api.TASK_STATE_COMPLETE]
-    return next(reversed(ended or tasks), None)

@@ -11,7 +11,7 @@ from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import quote_log
 from swarm.client.operations.deployment_monitor import JOB_FAILURES_MAX, DeploymentError
-from swarm.client.operations.progress import ServiceProgress, check_job
+from swarm.client.operations.progress import ServiceProgress, progress_of
 from swarm.client.operations.service_states import ServiceState, follow_states, read_states
 from swarm.model.schedules import describe_run, has_times, is_scheduled
 from swarm.model.tasks import has_failed
@@ -38,7 +38,7 @@ def wait_for_run(
             service = state.view.service
             run = _find_run(service, number)
             if run == service.run:
-                on_progress(check_job(state.view, state.tasks).view)
+                on_progress(progress_of(state.criteria, state.tasks).view._replace(schedule=""))
             if run.state == api.RUN_STATE_SUCCEEDED:
                 return describe_run(service, run)
             if run.state != api.RUN_STATE_RUNNING:

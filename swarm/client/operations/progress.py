@@ -1,30 +1,33 @@
-"""Judge from one reading of a service and its tasks how far it is from its desired state."""
+"""Put a service's health into words, for the commands that wait for it."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from types import MappingProxyType
+import math
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from swarm import api
 from swarm.model.docker.enum_names import TASK_STATE
-from swarm.model.modes import desired_tasks, is_job, is_per_node, is_scaled_to_zero, replicas_of
-from swarm.model.restart import furthest_per_slot, should_restart
-from swarm.model.schedules import describe_schedule, has_times, is_of_current_run, is_scheduled
+from swarm.model.health import (
+    Criteria,
+    Phase,
+    Replica,
+    ReplicaState,
+    ServiceHealth,
+    is_stopping,
+    judge_service,
+)
+from swarm.model.modes import is_per_node
+from swarm.model.schedules import describe_schedule, is_scheduled
 from swarm.model.tasks import (
-    SlotKey,
-    has_failed,
-    has_process,
-    is_desired_running,
     is_terminal,
     slot_key,
+    why_ended,
 )
 from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
-from swarm.model.updates import in_progress, is_rolling_back
+from swarm.model.updates import is_rolling_back
 
-_COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _STILL_STOPPING = "waiting for the previous task to stop"
-_EXITED_ZERO = "its command ended with exit code 0, so it is restarted"
 
 
 class SlotProgress(NamedTuple):
@@ -68,191 +71,87 @@ class Convergence(NamedTuple):
 
     view: ServiceProgress
     converged: bool
+    health: ServiceHealth
     failure: str = ""
     ended: str = ""
     warnings: Sequence[str] = ()
     canary: str = ""
 
 
-def check_convergence(
-    service: api.ServiceView,
-    tasks: Iterable[api.Task],
-    *,
-    left_as_is: Collection[str] = (),
-    must_complete: bool = False,
-    any_version: bool = False,
-) -> Convergence:
-    """Compute a service's progress from its tasks on nodes that aren't down.
-
-    A service has converged when no update is in progress, every desired task runs the current spec,
-    and the tasks of removed replicas have stopped. A one-off task that has completed counts too.
-    `left_as_is` holds the IDs of tasks that may keep an older spec. Unschedulable tasks are ignored
-    once an update has completed. With `must_complete`, the service is judged like a job.
-    With `any_version`, tasks that run an older spec count as up to date.
-
-    A paused or rolled back update isn't judged here. `DeploymentMonitor` does that.
-    """
-    all_tasks, name = _without_earlier_runs(service.service, tasks), service.service.name
-    as_job = must_complete or is_job(service.spec)
-    if service.service.run_skipped:
-        total = replicas_of(service.service, service.spec)
-        return Convergence(ServiceProgress(total, total, job=True), converged=True)
-    if any_version:
-        left_as_is = {task.id for task in all_tasks}
-    if is_scheduled(service.service):
-        return _check_schedule(service.service)
-    if as_job:
-        seen = check_job(service, all_tasks)
-    else:
-        seen = _check_service(service, all_tasks, left_as_is, any_version=any_version)
-    if service.service.HasField("quarantine"):
-        return seen._replace(ended=f"service {name}: {service.service.quarantine.reason}")
-    if nowhere := _why_nothing_runs(service, all_tasks, as_job=as_job):
-        return seen._replace(converged=False, ended=nowhere)
-    if service.service.held and not (is_scaled_to_zero(service.spec) or any_version):
-        return seen._replace(converged=False, ended="")
-    if seen.converged and (count := _count_surplus(all_tasks)):
-        message = f"waits for {count} {'container' if count == 1 else 'containers'} to stop"
-        return seen._replace(converged=False, view=seen.view._replace(message=message))
-    return seen
-
-
-def _check_schedule(service: api.Service) -> Convergence:
-    """Judge a scheduled job. No change runs it, so it converges once its next run is planned."""
-    view = ServiceProgress(0, 0, job=True, schedule=describe_schedule(service))
-    if service.HasField("quarantine"):
-        return Convergence(
-            view, False, ended=f"service {service.name}: {service.quarantine.reason}"
+def progress_of(criteria: Criteria, tasks: Sequence[api.Task]) -> Convergence:
+    """Judge a service by its tasks, which are oldest first, and describe the result."""
+    service, health = criteria.view.service, judge_service(criteria, tasks)
+    is_undoing = service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
+    view = ServiceProgress(
+        running=health.up,
+        total=health.total,
+        slots=_describe_slots(criteria, health, tasks),
+        message=_describe_wait(criteria, health, tasks),
+        rollback=is_rolling_back(service),
+        rollback_message=service.update.message if is_undoing else "",
+        job=criteria.must_complete or service.run_skipped,
+        verify_seconds=_verify_s(criteria, health),
+        schedule=describe_schedule(service),
+    )
+    if view.job and not is_per_node(criteria.view.spec):
+        concurrent_max = criteria.view.spec.replicated_job.max_concurrent or health.total
+        view = view._replace(
+            active=sum(not is_terminal(replica.task) for replica in health.replicas),
+            active_max=min(health.total - health.up, concurrent_max),
         )
-    return Convergence(view, bool(service.schedule.next_ns) or not has_times(service.schedule))
+    failures = (_describe_restart(replica) for replica in health.replicas)
+    return Convergence(
+        view,
+        converged=health.phase is Phase.CONVERGED,
+        health=health,
+        failure=next(filter(None, failures), ""),
+        ended=_why_hopeless(criteria, health),
+        warnings=list(_find_warnings(criteria, health)),
+    )
 
 
-def _without_earlier_runs(service: api.Service, tasks: Iterable[api.Task]) -> list[api.Task]:
-    """Leave out the ended tasks that had the current spec before another spec replaced it."""
-    all_tasks = list(tasks)
-    others = (task for task in all_tasks if task.revision != service.task_revision)
-    replaced_ns_by_slot = {
-        slot_key(task): task.meta.created_at_ns for task in _one_per_slot(others)
-    }
-    return [
-        task
-        for task in all_tasks
-        if task.revision != service.task_revision
-        or not is_terminal(task)
-        or task.meta.created_at_ns >= replaced_ns_by_slot.get(slot_key(task), 0)
-    ]
-
-
-def _why_nothing_runs(service: api.ServiceView, tasks: Iterable[api.Task], *, as_job: bool) -> str:
-    """Return an error if the service's spec runs nowhere, and waiting wouldn't change that.
-
-    A global service whose constraints match no node isn't an error, because it is meant for nodes
-    that get their labels later.
-    """
-    name, revision = service.service.name, service.service.task_revision
-    has_run = (api.TASK_STATE_RUNNING, api.TASK_STATE_COMPLETE)
-    if any(t.revision == revision and (t.status.state in has_run or has_process(t)) for t in tasks):
-        return ""
-    if service.no_network:
+def _why_hopeless(criteria: Criteria, health: ServiceHealth) -> str:
+    """Return an error if waiting for the service wouldn't help."""
+    view, name = criteria.view, criteria.view.service.name
+    if health.phase is Phase.QUARANTINED:
+        return f"service {name}: {view.service.quarantine.reason}"
+    if health.phase is Phase.GIVEN_UP:
+        task = next(one.task for one in health.replicas if one.state is ReplicaState.GIVEN_UP)
         return (
-            f"Service {name} can't start, because {service.no_network}. Its tasks wait until a "
+            f"Service {name}: a task ended and won't be restarted ({why_ended(task.status)}). "
+            f"See `swarmctl service logs {name}`, or run it again with "
+            f"`swarmctl service update --force {name}`."
+        )
+    is_placed = any(replica.state is not ReplicaState.WAITING for replica in health.replicas)
+    if health.phase is not Phase.UNPLACED or is_placed:
+        return ""
+    if view.no_network:
+        return (
+            f"Service {name} can't start, because {view.no_network}. Its tasks wait until a "
             "node can run them."
         )
-    is_for_later = service.constraints_unmet and not as_job
-    if not (service.no_node and is_per_node(service.spec)) or is_for_later:
-        return ""
-    return (
-        f"Service {name} can't start: {service.no_node.rstrip('.')}. It starts as soon as a node "
-        f"can run it. See `swarmctl explain service {name}`."
-    )
-
-
-def _check_service(
-    service: api.ServiceView,
-    all_tasks: Sequence[api.Task],
-    left_as_is: Collection[str],
-    *,
-    any_version: bool,
-) -> Convergence:
-    wanted = [task for task in all_tasks if is_desired_running(task)]
-    is_global = service.spec.HasField("global_service")
-    newest = service.service.task_revision
-    of_spec = [task for task in all_tasks if task.revision == newest or task.id in left_as_is]
-    current = _one_per_slot(filter(is_desired_running, of_spec))
-    over = _not_restarted(service, of_spec, current)
-    done = [task for task in over if _ran_once(service, task)]
-    shown = sorted([*current, *done], key=lambda task: (task.slot, task.node_id))
-    slots_in_use = {slot_key(task) for task in (*wanted, *done)}
-    total = desired_tasks(service.service, service.spec, len(slots_in_use))
-    running = sum(task.status.state == api.TASK_STATE_RUNNING for task in current)
-    slots = _slot_views(
-        shown, total, is_global, _exit_reasons(of_spec) | _stopping_slots(all_tasks)
-    )
-    update = service.service.update
-    is_updating = in_progress(service.service) and not any_version
-    pending = service.service.pending.message
-    unplaced = _count_unplaced(current) if running and pending and update.state in _COMPLETED else 0
-    all_run = running + unplaced == len(wanted)
-    is_to_come = is_global and not total and not service.no_node
-    failed = [task for task in over if task not in done] if total or is_global else []
-    settled = all_run and running + unplaced + len(done) == total and not is_to_come
-    is_undoing = update.state == api.UPDATE_STATE_ROLLBACK_STARTED
-    view = ServiceProgress(
-        running=running + len(done),
-        total=total,
-        slots=slots,
-        message=_waiting_note(service),
-        rollback=is_rolling_back(service.service),
-        rollback_message=update.message if is_undoing else "",
-        verify_seconds=_monitor_s(service) if settled and is_updating else None,
-    )
-    converged = settled and not is_updating
-    failure = "" if converged else _last_failure(of_spec, current)
-    has_given_up = failed and all_run and running + len(over) >= total
-    if has_given_up and not (converged or is_updating):
-        return Convergence(view, False, failure, _describe_giving_up(service, failed[0]))
-    return Convergence(view, converged, failure)
-
-
-def _describe_giving_up(service: api.ServiceView, task: api.Task) -> str:
-    name = service.service.name
-    return (
-        f"Service {name}: a task ended and won't be restarted "
-        f"({task.status.err or task.status.message}). See `swarmctl service logs {name}`, or "
-        f"run it again with `swarmctl service update --force {name}`."
-    )
-
-
-def _count_surplus(tasks: Sequence[api.Task]) -> int:
-    """Return how many containers still run although their replica was removed."""
-    in_use = {slot_key(task) for task in tasks if is_desired_running(task)}
-    return sum(has_process(task) and slot_key(task) not in in_use for task in tasks)
-
-
-def progress_of(
-    service: api.ServiceView,
-    tasks: Iterable[api.TaskView],
-    *,
-    must_complete: bool = False,
-    any_version: bool = False,
-) -> Convergence:
-    """Compute a service's progress from a manager's ServiceView and TaskView messages."""
-    views, name = list(tasks), service.service.name
-    left_as_is = {view.task.id for view in views if view.left_as_is}
-    seen = check_convergence(
-        service,
-        known_tasks(views),
-        left_as_is=left_as_is,
-        must_complete=must_complete,
-        any_version=any_version,
-    )
-    warnings = describe_port_faults(service)
-    if any(view.left_as_is and is_desired_running(view.task) for view in views):
-        warnings.append(
-            f"Some nodes keep the old version of service {name}, because they can't take the new "
-            f"one. See `swarmctl explain service {name}`."
+    if view.no_node and is_per_node(view.spec):
+        return (
+            f"Service {name} can't start: {view.no_node.rstrip('.')}. It starts as soon as a node "
+            f"can run it. See `swarmctl explain service {name}`."
         )
-    return seen._replace(warnings=warnings)
+    return ""
+
+
+def _find_warnings(criteria: Criteria, health: ServiceHealth) -> Iterable[str]:
+    service = criteria.view.service
+    advice = f"See `swarmctl explain service {service.name}`."
+    yield from describe_port_faults(criteria.view)
+    if any(criteria.is_left_as_is(replica.task) for replica in health.replicas):
+        yield (
+            f"Some nodes keep the old version of service {service.name}, because they can't take "
+            f"the new one. {advice}"
+        )
+    if health.phase is Phase.CONVERGED and health.up < health.total and not is_scheduled(service):
+        yield (
+            f"Service {service.name} runs only {health.up} of {health.total} tasks, because no "
+            f"node can take more. {advice}"
+        )
 
 
 def describe_port_faults(service: api.ServiceView) -> list[str]:
@@ -263,139 +162,54 @@ def describe_port_faults(service: api.ServiceView) -> list[str]:
     ]
 
 
-def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
-    """Filter out unfinished tasks whose node is down, since their state is unknown."""
-    return [v.task for v in tasks if not v.node_down or is_terminal(v.task)]
+def _verify_s(criteria: Criteria, health: ServiceHealth) -> int | None:
+    """Return how long the tasks must still stay up, or None unless that is all that's left."""
+    if health.phase is Phase.ON_TRIAL:
+        return math.ceil((health.trial_ends_ns - criteria.now_ns) / NS_PER_SECOND)
+    if health.phase is not Phase.UPDATING or criteria.must_complete:
+        return None
+    spec = criteria.view.spec
+    config = spec.rollback if is_rolling_back(criteria.view.service) else spec.update
+    return math.ceil(config.monitor_ns / NS_PER_SECOND)
 
 
-def _not_restarted(
-    service: api.ServiceView, tasks: Iterable[api.Task], current: Iterable[api.Task]
-) -> list[api.Task]:
-    """Return the final task of every replica that has stopped for good."""
-    filled = {slot_key(task) for task in current}
-    ended = [
-        task
-        for task in tasks
-        if task.desired_state == api.TASK_STATE_SHUTDOWN and slot_key(task) not in filled
-    ]
-    return [t for t in _one_per_slot(ended) if not should_restart(t, service.spec.task.restart)]
+def _describe_wait(criteria: Criteria, health: ServiceHealth, tasks: Iterable[api.Task]) -> str:
+    """Say what the service waits for, or why its tasks have no node."""
+    view = criteria.view
+    if health.phase is Phase.STOPPING:
+        count = sum(is_stopping(criteria, task) for task in tasks)
+        return f"waits for {count} {'container' if count == 1 else 'containers'} to stop"
+    if view.waits_for:
+        return f"waits for {' and '.join(view.waits_for)}"
+    starting = (one.task for one in health.replicas if one.state is ReplicaState.STARTING)
+    if any(task.status.state == api.TASK_STATE_RUNNING for task in starting):
+        return "waits for its health check"
+    return view.no_node or view.service.pending.message
 
 
-def _ran_once(service: api.ServiceView, task: api.Task) -> bool:
-    to_run_on = service.spec.task.restart.condition == api.RESTART_CONDITION_ANY
-    return task.status.state == api.TASK_STATE_COMPLETE and not to_run_on
+def _describe_restart(replica: Replica) -> str:
+    """Say why a replica is being restarted, or return "" if it isn't."""
+    if replica.failure is None or replica.state is not ReplicaState.FAILING:
+        return ""
+    return replica.failure.status.err or f"{why_ended(replica.failure.status)}, so it is restarted"
 
 
-def check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergence:
-    """Compute a job's progress. A job converges when all replicas of its latest run complete."""
-    of_iteration = [task for task in tasks if is_of_current_run(service.service, task)]
-    per_node = is_per_node(service.spec)
-    current = furthest_per_slot(of_iteration)
-    total = len(current) if per_node else replicas_of(service.service, service.spec)
-    complete = sum(task.status.state == api.TASK_STATE_COMPLETE for task in current)
-    active = [
-        task
-        for task in current
-        if is_desired_running(task) and task.status.state < api.TASK_STATE_COMPLETE
-    ]
-    concurrent_max = service.spec.replicated_job.max_concurrent or total
-    view = ServiceProgress(
-        running=complete,
-        total=total,
-        slots=_slot_views(current, total, per_node),
-        message=_waiting_note(service),
-        job=True,
-        active=0 if per_node else len(active),
-        active_max=0 if per_node else min(total - complete, concurrent_max),
-    )
-    is_to_come = per_node and not total
-    if complete >= total and not is_to_come and not in_progress(service.service):
-        return Convergence(view, converged=True)
-    policy = service.spec.task.restart
-    lost = [
-        task for task in current if total and has_failed(task) and not should_restart(task, policy)
-    ]
-    ended = _describe_giving_up(service, lost[0]) if lost else ""
-    return Convergence(view, False, _last_failure(of_iteration, active), ended)
-
-
-def _monitor_s(service: api.ServiceView) -> int:
-    back = is_rolling_back(service.service)
-    config = service.spec.rollback if back else service.spec.update
-    return -(-config.monitor_ns // NS_PER_SECOND)
-
-
-def _waiting_note(service: api.ServiceView) -> str:
-    """Return the dependencies that the service waits for, or why its tasks have no node."""
-    if service.waits_for:
-        return f"waits for {' and '.join(service.waits_for)}"
-    return service.no_node or service.service.pending.message
-
-
-def _last_failure(tasks: Iterable[api.Task], current: Iterable[api.Task]) -> str:
-    """Return the most recent error among the replicas that aren't running."""
-    running = {slot_key(task) for task in current if task.status.state == api.TASK_STATE_RUNNING}
-    failed = [task for task in tasks if why_ended(task) and slot_key(task) not in running]
-    last = max(failed, key=lambda task: task.status.timestamp_ns, default=None)
-    return why_ended(last) if last is not None else ""
-
-
-def why_ended(task: api.Task) -> str:
-    """Return the task's error, or a note that it exited with code 0 and will be restarted."""
-    return task.status.err or (_EXITED_ZERO if task.status.state == api.TASK_STATE_COMPLETE else "")
-
-
-def _exit_reasons(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
-    """Return the most recent exit reason of each replica."""
-    ended = (task for task in tasks if is_terminal(task))
-    by_time = sorted(ended, key=lambda task: task.status.timestamp_ns)
-    return {slot_key(task): why_ended(task) for task in by_time}
-
-
-def _stopping_slots(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
-    """Return a progress message for each replica whose old task is still shutting down."""
-    return {
-        slot_key(task): _STILL_STOPPING
-        for task in tasks
-        if task.desired_state > api.TASK_STATE_RUNNING
-        and task.status.state <= api.TASK_STATE_RUNNING
-    }
-
-
-def _count_unplaced(tasks: Iterable[api.Task]) -> int:
-    """Return how many tasks have no node to run on."""
-    return sum(
-        task.status.state < api.TASK_STATE_ASSIGNED and task.desired_state == api.TASK_STATE_RUNNING
-        for task in tasks
-    )
-
-
-def _one_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
-    """Return each replica's newest task, in replica order."""
-    oldest_first = sorted(tasks, key=lambda task: (task.meta.created_at_ns, task.id))
-    newest = {slot_key(task): task for task in oldest_first}
-    return [newest[slot] for slot in sorted(newest)]
-
-
-def _slot_views(
-    tasks: Sequence[api.Task],
-    total: int,
-    is_global: bool,
-    ends: Mapping[SlotKey, str] = MappingProxyType({}),
+def _describe_slots(
+    criteria: Criteria, health: ServiceHealth, tasks: Iterable[api.Task]
 ) -> list[SlotProgress]:
-    """Build one progress line per replica, numbered from 1.
-
-    A replica that is waiting to restart shows its last exit reason, taken from `ends`.
-    """
+    """Build one progress line per replica, numbered from 1."""
+    is_global = is_per_node(criteria.view.spec)
+    stopping = {slot_key(task) for task in tasks if is_stopping(criteria, task)}
     shown: list[SlotProgress] = []
-    for number, task in enumerate(tasks, start=1):
-        name = truncate_id(task.node_id) if is_global else f"{number}/{total}"
-        is_held = task.desired_state == api.TASK_STATE_READY
-        error = task.status.err or (ends.get(slot_key(task), "") if is_held else "")
+    for number, replica in enumerate(health.replicas, start=1):
+        task, error = replica.task, replica.task.status.err
+        if task.desired_state == api.TASK_STATE_READY and not error:
+            error = _STILL_STOPPING if slot_key(task) in stopping else _describe_restart(replica)
+        name = truncate_id(task.node_id) if is_global else f"{number}/{health.total}"
         shown.append(SlotProgress(name, TASK_STATE.name_of(task.status.state), error))
-    if not is_global:
-        missing = range(len(tasks) + 1, total + 1)
-        shown += [SlotProgress(f"{number}/{total}") for number in missing]
+    if not (is_global or criteria.view.service.run_skipped):
+        missing = range(len(shown) + 1, health.total + 1)
+        shown += [SlotProgress(f"{number}/{health.total}") for number in missing]
     return shown
 
 

@@ -15,11 +15,13 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.operations.progress import known_tasks
+from swarm.model.health import (
+    Criteria,
+)
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.restart import has_run
 from swarm.model.stacks import short_name, stack_of
-from swarm.model.tasks import has_process, is_terminal, slot_key
+from swarm.model.tasks import group_by_slot, has_process, is_terminal
 
 _POLL_S = 2.0
 _DEBOUNCE_S = 0.05
@@ -44,7 +46,19 @@ class ServiceState:
     @property
     def tasks(self) -> list[api.Task]:
         """The tasks, oldest first, except unfinished ones on nodes that are down."""
-        return sorted(known_tasks(self.task_views), key=lambda task: task.meta.created_at_ns)
+        known = (v.task for v in self.task_views if not v.node_down or is_terminal(v.task))
+        return sorted(known, key=lambda task: task.meta.created_at_ns)
+
+    @property
+    def criteria(self) -> Criteria:
+        """The part of the service's criteria that the managers have sent."""
+        down_ids = {view.task.id for view in self.task_views if view.node_down}
+        left_ids = {view.task.id for view in self.task_views if view.left_as_is}
+        return Criteria(
+            self.view,
+            is_node_down=lambda task: task.id in down_ids,
+            is_left_as_is=lambda task: task.id in left_ids,
+        )
 
     @property
     def running_tasks(self) -> list[api.Task]:
@@ -54,8 +68,7 @@ class ServiceState:
     @property
     def last_tasks(self) -> list[api.Task]:
         """The newest task of each replica."""
-        by_slot = {slot_key(task): task for task in self.tasks}
-        return [by_slot[key] for key in sorted(by_slot)]
+        return [tasks[-1] for tasks in group_by_slot(self.tasks)]
 
     @property
     def is_scaled_to_zero(self) -> bool:

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from swarm import api
 from swarm.model.docker.json_values import Json
+from swarm.model.ports import uses_traefik
 
 # The page has no room for more, and a label can name thousands.
 _URLS_MAX = 20
@@ -28,7 +29,7 @@ _STATUS = re.compile(r"(?:Valid until ([-\d]{10} [:\d]{8}) UTC\. ?)?(.*)", re.DO
 def find_urls(labels: Mapping[str, str]) -> list[str]:
     """Return the URLs that a service's labels ask Traefik to serve."""
     value_by_key = {key.lower(): value for key, value in sorted(labels.items())}
-    if value_by_key.get("traefik.enable", "").lower() not in ("1", "t", "true"):
+    if not uses_traefik(labels):
         return []
     scheme_by_place: dict[str, str] = {}
     for label in [*filter(None, map(_RULE_LABEL.fullmatch, value_by_key))][:_URLS_MAX]:

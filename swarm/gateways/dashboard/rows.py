@@ -30,7 +30,6 @@ from swarm.model.modes import mode_name, replicas_in
 from swarm.model.ports import group_ports
 from swarm.model.reasons import is_abandoned
 from swarm.model.reference import display_image
-from swarm.model.restart import streak_of
 from swarm.model.schedules import (
     describe_schedule,
     describe_schedule_problem,
@@ -131,6 +130,7 @@ def problem_row(problem: api.Problem) -> Json:
     return {
         "id": problem.id,
         "subjectId": problem.subject_id,
+        "taskId": problem.task_id,
         "text": problem.text,
         "isWarning": problem.is_warning,
     }
@@ -272,13 +272,11 @@ def _service_row(service: api.Service) -> Json:
         "pending": service.pending.message,
         "scaledReplicas": service.scaled_replicas,
         "autoscaling": describe_autoscaling(service),
-        "needsMoreReplicas": service.needs_more_replicas,
         "isHeld": service.held,
         "isIdle": is_idle(service),
         "schedule": describe_schedule(service),
         "scheduleProblem": describe_schedule_problem(service),
         "job": _job_row(service) if is_scheduled(service) else None,
-        "quarantine": service.quarantine.reason,
         "hasCanary": has_canary(service),
         "canary": describe_canary(service),
         "updateState": UPDATE_STATE.name_of(service.update.state),
@@ -337,7 +335,6 @@ def _revision_row(revision: api.ServiceRevision) -> Json:
 
 def _task_row(task: api.Task) -> tuple[object, ...]:
     """Return a task's fields without their names, because a cluster has many tasks."""
-    streak = streak_of(task, task.meta.updated_at_ns)
     return (
         task.service_id,
         task.slot,
@@ -349,8 +346,7 @@ def _task_row(task: api.Task) -> tuple[object, ...]:
         task.running_at_ns // NS_PER_MS,
         task.status.timestamp_ns // NS_PER_MS,
         ellipsis(task.status.err, _ERROR_WIDTH_MAX) if task.status.err else "",
-        streak.failures,
-        streak.since_ns // NS_PER_MS,
+        task.failures,
         task.run,
         task.status.container.health == "unhealthy",
         *(volume.name for volume in task.volumes),

@@ -36,7 +36,8 @@ class StackMethods(ControlRequests):
     ) -> api.StackHistoryResponse:
         stack.check_name(request.name)
         await self.read(context)
-        return api.StackHistoryResponse(releases=releases.history(self.store, request.name))
+        found = releases.history(self.store, request.name, time.time_ns())
+        return api.StackHistoryResponse(releases=found)
 
     @on_leader
     async def RollbackStack(

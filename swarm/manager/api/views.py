@@ -1,11 +1,10 @@
 """API views of stored objects, with computed fields added and secret fields removed."""
 
 from swarm import api
+from swarm.manager.core.criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
-from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import Store, View, is_down, redacted
+from swarm.manager.core.store import Store, View, redacted
 from swarm.manager.core.transfers.drains import find_unmoved
 from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
@@ -72,8 +71,8 @@ def task_view(task: api.Task, view: View) -> api.TaskView:
     answer = api.TaskView(
         task=task,
         spec=view.spec(task.service_id, task.revision),
-        node_down=bool(task.node_id) and is_down(view.node(task.node_id)),
-        left_as_is=_is_left_as_is(task, view),
+        node_down=is_on_down_node(view, task),
+        left_as_is=is_left_as_is(view, task),
         is_stateful=bool(records_of_task(view, task)),
     )
     service = view.service(task.service_id)
@@ -85,15 +84,6 @@ def task_view(task: api.Task, view: View) -> api.TaskView:
         # The reason why tasks are pending is stored once on the service, not on each task.
         answer.task.status.err = service.pending.message
     return answer
-
-
-def _is_left_as_is(task: api.Task, view: View) -> bool:
-    service = view.service(task.service_id)
-    if task.slot or service is None or task.revision == service.task_revision:
-        return False
-    node = view.node(task.node_id)
-    demand = demand_of(view.spec(service.id, service.task_revision))
-    return node is not None and why_unfit(node, demand) is not None
 
 
 def cluster_view(cluster: api.Cluster, core: ManagerCore) -> api.ClusterView:

@@ -42,6 +42,7 @@ from swarm.manager.core.orchestrator.volume_recorder import Recorder
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
+from swarm.manager.core.release_recorder import ReleaseRecorder
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.root_rotation import RootRotation
 from swarm.manager.core.scheduler.scheduler import Scheduler
@@ -147,6 +148,7 @@ class Reconciler:
                 # The scheduler must see a transfer's hold end only once that is committed.
                 Agenda(): Stage.AFTER_SCHEDULER,
                 RootRotation(): Stage.AFTER_SCHEDULER,
+                ReleaseRecorder(): Stage.AFTER_SCHEDULER,
             }
         self._isolation = Isolation(
             self._quarantine, self._work_queue, self._scheduler, self._rollouts, self._drains

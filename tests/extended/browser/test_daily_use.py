@@ -54,9 +54,7 @@ def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
     expect(dialog.locator("ins")).to_contain_text("broken:2")
     page.screenshot(path=tmp_path / "plan.png")
     press(page, "Do it")
-    expect(summary_of(page)).to_contain_text(
-        re.compile(r"paused, because web\.\d failed on .*\(3\)")
-    )
+    expect(summary_of(page)).to_contain_text(re.compile(r"paused due to .* web\.\d: .*\(3\)"))
     expect(summary_of(page)).to_contain_text("The last line of its log is no database at <db>")
     expect(page.locator(".rollout .failed").first).to_be_visible()
     expect(page.locator(".logs .ansi-1").first).to_have_text("no database")
@@ -238,7 +236,7 @@ def test_every_page_is_accessible_and_fits_a_phone(page, cluster, tmp_path):
     # Each page is checked once it shows this text, and after these buttons were pressed.
     views = {
         "cluster": ("/", "mailer.1 failed", ()),
-        "services": ("/services", "can't be placed", ()),
+        "services": ("/services", "without a node", ()),
         "service": ("/services/web", "demo listens", ()),
         "failing": ("/services/mailer", "The last line of its log is no relay", ()),
         "waiting": ("/services/db", "worker-1: ", ()),

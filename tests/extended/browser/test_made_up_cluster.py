@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import expect
 
 from swarm import api
-from swarm.model.stacks import STACK_LABEL
 from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.programs_cluster import NEVER, ProgramsCluster, service
 
 MARKUP = '<img src=x onerror="document.body.remove()">'
 
@@ -29,34 +29,21 @@ def test_markup_in_names_and_errors_is_shown_as_text(open_dashboard, tmp_path):
 
 def test_stack_is_up_only_if_its_services_can_answer(open_dashboard, tmp_path):
     made_up = MadeUpCluster(nodes=2, tasks=0, changes_per_s=0)
-    running = api.Task()
-    complete = api.Task(status=api.TaskStatus(state=api.TASK_STATE_COMPLETE))
-    failed = api.Task(status=api.TaskStatus(state=api.TASK_STATE_FAILED))
-    unhealthy = api.Task(status=api.TaskStatus(container=api.ContainerStatus(health="unhealthy")))
-
-    def add(name: str, *tasks: api.Task, held=False, port=0, **fields) -> None:
-        mode = {"replicated": api.ReplicatedService(replicas=max(1, len(tasks)))}
-        spec = api.ServiceSpec(**mode | fields)
-        spec.annotations.labels[STACK_LABEL] = name.partition("_")[0]
-        ports = [api.PortConfig(published_port=port, target_port=80)] if port else []
-        made_up.add_service(api.Service(name=name, held=held, ports=ports), spec, *tasks)
-
-    def after(name: str) -> list[api.ServiceDependency]:
-        condition = api.DEPENDENCY_CONDITION_COMPLETED
-        return [api.ServiceDependency(service_name=name, condition=condition)]
-
-    add("migrated_migrate", complete)
-    add("migrated_web", running, depends_on=after("migrated_migrate"))
-    add("blocked_migrate", failed)
-    add("blocked_web", held=True, depends_on=after("blocked_migrate"))
-    add("migrating_migrate", running)
-    add("migrating_web", held=True, depends_on=after("migrating_migrate"))
-    add("unhealthy_web", unhealthy)
-    add("weakened_web", unhealthy, running)
-    add("exited_db", running)
-    add("exited_web", complete, port=8080)
-    add("finished_script", complete)
-    add("nowhere_proxy", port=8081, global_service=api.GlobalService())
+    real = ProgramsCluster()
+    for stack, image in {"migrated": "exits", "blocked": "crashes", "migrating": "runs"}.items():
+        job = f"{stack}_migrate"
+        real.deploy(stack, service(job, image, restart=NEVER), service(f"{stack}_web", after=job))
+    real.deploy("unhealthy", service("unhealthy_web", "sickens"))
+    real.deploy("weakened", service("weakened_web", "sickens:999", 2))
+    exited = service("exited_web", "exits", port=8080, restart=NEVER)
+    real.deploy("exited", service("exited_db"), exited)
+    real.deploy("finished", service("finished_script", "exits", restart=NEVER))
+    nowhere = {"constraints": ["node.hostname==none"]}
+    real.deploy("nowhere", service("nowhere_proxy", replicas=None, port=8081, placement=nowhere))
+    real.pass_time(2)
+    weak = real.tasks(real.store.service_by_name("weakened_web").id)[0]
+    real.report(weak, api.TASK_STATE_RUNNING, health="unhealthy")
+    made_up.add_rows(real.store, real.problems())
     word_by_stack = {
         "migrated": "Up",
         "blocked": "Down",
@@ -69,7 +56,8 @@ def test_stack_is_up_only_if_its_services_can_answer(open_dashboard, tmp_path):
     }
     with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
         attention = page.get_by_role("region", name="Needs attention")
-        expect(attention).to_contain_text("Look at blocked, exited, nowhere and unhealthy.")
+        for name in ("blocked_migrate", "exited_web", "nowhere_proxy", "unhealthy_web"):
+            expect(attention).to_contain_text(name)
         page.goto("/stacks")
         for stack, word in word_by_stack.items():
             expect(page.get_by_role("row", name=f"{stack} {word} ")).to_be_visible()

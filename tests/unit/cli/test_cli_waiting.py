@@ -3,10 +3,17 @@
 import pytest
 
 from swarm import api
-from swarm.client.operations.progress import check_convergence
+from swarm.client.operations.progress import Convergence, progress_of
+from swarm.model.health import Criteria
 
 RUNNING = api.TASK_STATE_RUNNING
 SHUTDOWN = api.TASK_STATE_SHUTDOWN
+
+
+def check_convergence(service: api.ServiceView, tasks, left_as_is=()) -> Convergence:
+    """Judge a service long after its tasks have started."""
+    criteria = Criteria(service, 1 << 62, is_left_as_is=lambda task: task.id in left_as_is)
+    return progress_of(criteria, tasks)
 
 
 def view(replicas: int | None = 2, revision: int = 1, pending: str = "") -> api.ServiceView:

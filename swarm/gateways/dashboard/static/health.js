@@ -1,6 +1,6 @@
 // Says in one sentence how a service, a node or the managers are doing.
 
-import { ago, compareText, count, duration, sentence, timeOfDay } from "./format.js";
+import { ago, compareText, count, duration, sentence } from "./format.js";
 import {
   cluster,
   hasFailed,
@@ -22,25 +22,23 @@ import {
  * @typedef {import("./store.js").Service} Service
  * @typedef {"bad" | "busy" | "good" | "ended"} Level
  * @typedef {{level: Level, text: string}} Health
- * @typedef {{key: string, current: Task, tasks: Task[], failure?: Task}} Slot Newest task first.
+ * @typedef {{key: string, current: Task, tasks: Task[]}} Slot Newest task first.
  * @typedef {Health & {running: number, desired: number, shouldRun: boolean, serves: boolean, slots: Slot[], failure?: Task,
  *   remark?: string}} ServiceHealth
  */
 
 /** Sorting by these numbers puts problems first. */
 export const RANK = { bad: 0, busy: 1, good: 2, ended: 3 };
-// A task that runs between crashes counts as failing until it has run for this long.
-const STEADY_MS = 10_000;
 // Managers report once a second, so an older report no longer says who is up.
 const REPORT_AGE_MAX_MS = 3000;
-const DAY_MS = 86_400_000;
-// The rows tell of these kinds of problems sooner, and a drill's finding says nothing about the present.
-const OWN_JUDGEMENT = /^(tasks|canary|drill):/;
 const WORD_BY_CONDITION = { disk: "disk full", memory: "low memory", clock: "wrong clock" };
 
 /** @type {Map<string, ServiceHealth>} */
 const healthByService = new Map();
+/** @type {Map<string, import("./store.js").Problem[]>} */
+let problemsBySubject = new Map();
 subscribe((change) => {
+  if (change.hasNewProblems) problemsBySubject = Map.groupBy(cluster.problems ?? [], (one) => one.subjectId);
   if (change.hasNewNodes || change.hasNewProblems) healthByService.clear();
   for (const id of change.serviceIds) healthByService.delete(id);
 });
@@ -48,8 +46,7 @@ subscribe((change) => {
 /** @param {Service} service */
 export function healthOfService(service) {
   let health = healthByService.get(service.id);
-  // A failing service is examined every time, because it also recovers by running long enough.
-  if (!health || health.failure) healthByService.set(service.id, (health = examineService(service)));
+  if (!health) healthByService.set(service.id, (health = examineService(service)));
   return health;
 }
 
@@ -65,24 +62,26 @@ function examineService(service) {
     ({ current }) => isDesired(current) && current.nodeId && isDown(current.nodeId),
   );
   const desired = spec.mode.startsWith("global") || service.isIdle ? wanted.length : replicas;
-  const failure = slots.find((slot) => slot.failure)?.failure;
+  // The managers judge what is wrong, and list the worst problem first.
+  const problems = problemsBySubject.get(service.id) ?? [];
+  const worst = problems.find((problem) => !problem.isWarning);
   // A service with an address is never meant to end. Others may do some work and exit.
   const isServer = !spec.isContainer && service.ports.length + spec.urls.length > 0;
   const hasEnded =
     !wanted.length &&
     !isStranded &&
     (spec.isContainer || (!isServer && slots.some((slot) => slot.current.state === "complete")));
-  const isWanted = desired > 0 || isStranded || (spec.mode === "global" && (isServer || Boolean(failure)));
+  const isWanted = desired > 0 || isStranded || (spec.mode === "global" && (isServer || Boolean(worst)));
   const counts = {
     running: wanted.filter(isRunning).length,
     desired,
     shouldRun: isWanted && !hasEnded && !spec.mode.endsWith("job"),
     serves: wanted.some((task) => isRunning(task) && !task.isUnhealthy),
     slots,
-    failure,
+    failure: cluster.tasks.get(worst?.taskId ?? ""),
   };
   // A container from `swarmctl run` that has ended needs no attention. Stopping it counts as a failure.
-  if (spec.isContainer && hasEnded && !service.isHeld && !service.quarantine) {
+  if (spec.isContainer && hasEnded && !service.isHeld && !worst) {
     const error = slots[0]?.current.error;
     return {
       ...counts,
@@ -90,16 +89,10 @@ function examineService(service) {
       text: sentence(`This container isn't running${error ? `: ${error}` : ""}`),
     };
   }
-  const [level, text] =
-    findProblem(service, failure, wanted) ??
-    (counts.shouldRun && !wanted.length && !service.isHeld
-      ? explainAbsence(spec, slots, isStranded)
-      : null) ??
-    describeProgress(service, counts, wanted);
-  // The managers know of more problems, such as a release that was rolled back or a missing backup.
-  const known = cluster.problems?.find((one) => one.subjectId === service.id && !OWN_JUDGEMENT.test(one.id));
-  if (known && RANK[level] >= RANK.good)
-    return { ...counts, level: known.isWarning ? "busy" : "bad", text, remark: known.text };
+  if (worst) return { ...counts, level: "bad", text: worst.text };
+  const [level, text] = describeProgress(service, counts, wanted);
+  if (problems.length && level !== "busy")
+    return { ...counts, level: "busy", text, remark: problems[0].text };
   return { ...counts, level, text };
 }
 
@@ -112,67 +105,11 @@ function groupSlots(service) {
     tasksByKey.set(key, [...(tasksByKey.get(key) ?? []), task]);
   }
   return [...tasksByKey]
-    .map(([key, tasks]) => {
-      const current = tasks.find(isDesired) ?? tasks[0];
-      return { key, tasks, current, failure: findFailure(service, current, tasks) };
-    })
+    .map(([key, tasks]) => ({ key, tasks, current: tasks.find(isDesired) ?? tasks[0] }))
     .filter((slot) => slot.current.desiredState !== "remove" || !isTerminal(slot.current))
     .sort(
       (a, b) => a.current.slot - b.current.slot || compareText(nameOfTask(a.current), nameOfTask(b.current)),
     );
-}
-
-/** Return the slot's latest task that ended or was replaced, if it failed and the slot hasn't recovered. */
-function findFailure(
-  /** @type {Service} */ service,
-  /** @type {Task} */ current,
-  /** @type {Task[]} */ tasks,
-) {
-  const last = tasks.find((task) => isTerminal(task) || !isDesired(task));
-  if (!last || !hasFailed(last) || last.revision !== service.taskRevision) return undefined;
-  const isSteady = isRunning(current) && now() - current.runningAt > STEADY_MS;
-  return isSteady && current.revision === service.taskRevision ? undefined : last;
-}
-
-/** Return a text such as "4,312 times since 23:14, last " if the task's replica keeps failing. */
-function describeStreak(/** @type {Task} */ { failures, failingSince }) {
-  if (failures < 2) return "";
-  const day = now() - failingSince < DAY_MS ? "" : `${new Date(failingSince).toLocaleDateString()} `;
-  return `${failures.toLocaleString("en")} times since ${day}${timeOfDay(failingSince).slice(0, 5)}, last `;
-}
-
-/** Say why a service that should run has no task. @returns {[Level, string] | undefined} */
-function explainAbsence(spec, slots, isStranded) {
-  if (isStranded) return ["bad", "No task runs, because its node is down."];
-  if (slots.some((slot) => slot.current.state === "complete"))
-    return ["bad", "Its tasks have exited, and aren't restarted."];
-  if (spec.mode === "global") return ["bad", "No node has a task of this service."];
-}
-
-/** @returns {[Level, string] | undefined} */
-function findProblem(
-  /** @type {Service} */ service,
-  /** @type {Task | undefined} */ failure,
-  /** @type {Task[]} */ wanted,
-) {
-  if (service.quarantine) return ["bad", sentence(`This service is ${service.quarantine}`)];
-  if (service.scheduleProblem) return ["bad", service.schedule];
-  const isPaused = service.updateState.endsWith("paused");
-  const paused = `The ${service.updateState === "paused" ? "update" : "rollback"} is paused`;
-  if (failure) {
-    const failed = `${nameOfTask(failure)} failed ${describeStreak(failure)}on ${nameOfNode(failure.nodeId)}`;
-    return [
-      "bad",
-      sentence(`${isPaused ? `${paused}, because ` : ""}${failed}${failure.error && `: ${failure.error}`}`),
-    ];
-  }
-  if (isPaused) return ["bad", `${paused}, because a new task failed.`];
-  const unhealthy = wanted.find((task) => task.isUnhealthy);
-  if (unhealthy) return ["bad", `${nameOfTask(unhealthy)} fails its health check.`];
-  const waiting = wanted.filter((task) => task.state === "pending" || !task.nodeId).length;
-  if (waiting && service.pending) {
-    return ["bad", sentence(`${count(waiting, "task")} can't be placed: ${service.pending}`)];
-  }
 }
 
 /** @returns {[Level, string]} */
@@ -202,8 +139,7 @@ function describeProgress(
   }
   if (!desired) return ["ended", "This service has no tasks."];
   const undone = service.updateState === "rollback_completed" ? " The last update was rolled back." : "";
-  const level = service.needsMoreReplicas ? "busy" : "good";
-  return [level, `${desired === 1 ? "Its only task is" : `All ${desired} tasks are`} running.${undone}`];
+  return ["good", `${desired === 1 ? "Its only task is" : `All ${desired} tasks are`} running.${undone}`];
 }
 
 /** Return a node's state in a word or two, such as "ready" or "disk full". */

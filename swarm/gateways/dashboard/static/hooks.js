@@ -12,7 +12,7 @@ export const html = htm.bind(h);
 // Text that changes more often than this can't be read anyway.
 const RENDER_MS = 200;
 const RETRY_MS = 2000;
-const POLL_MS = 3000;
+export const POLL_MS = 3000;
 // Scrolling changes a request many times a second, and only the last one is sent.
 const SETTLE_MS = 150;
 // Older rows of a stream are dropped, so that the page can stay open for days.

@@ -12,8 +12,8 @@ import { connect, open } from "./socket.js";
  * @typedef {{number: number, state: string, startedAt: number, endedAt: number, reason: string}} Run
  * @typedef {{expression: string, timezone: string, nextAt: number, runs: Run[]}} Job
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
- *   scaledReplicas: number, autoscaling: string, needsMoreReplicas: boolean,
- *   previousRevision: number, ports: Port[], pending: string, isHeld: boolean, quarantine: string,
+ *   scaledReplicas: number, autoscaling: string,
+ *   previousRevision: number, ports: Port[], pending: string, isHeld: boolean,
  *   isIdle: boolean, schedule: string, scheduleProblem: string, job: Job | null, hasCanary: boolean,
  *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number}} Service
  * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, writesData: boolean, replicas: number,
@@ -21,7 +21,7 @@ import { connect, open } from "./socket.js";
  *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,
  *   state: string, desiredState: string, createdAt: number, runningAt: number, changedAt: number,
- *   error: string, failures: number, failingSince: number, run: number, isUnhealthy: boolean, volumes: string[]}} Task
+ *   error: string, failures: number, run: number, isUnhealthy: boolean, volumes: string[]}} Task
  * @typedef {{id: string, name: string, subnet: string, options: string[]}} Network
  * @typedef {{id: string, name: string, stack: string, createdAt: number, author: string, isOfCertificates: boolean,
  *   certificate: {domain: string, validUntil: number, remark: string} | null}} SecretOrConfig
@@ -29,7 +29,7 @@ import { connect, open } from "./socket.js";
  *   term: number, commitIndex: number, appliedIndex: number, logBytes: number,
  *   silentMs: number}} Manager
  * @typedef {{at: number, managers: Manager[], leader: string, leaders: [number, string][]}} Report
- * @typedef {{id: string, subjectId: string, text: string, isWarning: boolean}} Problem
+ * @typedef {{id: string, subjectId: string, taskId: string, text: string, isWarning: boolean}} Problem
  * @typedef {{serviceId: string, text: string, staysDown: boolean, isAccepted: boolean}} Finding
  * @typedef {{startedAt: number, lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
  * @typedef {{name: string, role: string, stacks: string[], hasAudit: boolean}} User
@@ -213,7 +213,6 @@ export const isTerminal = (/** @type {Task} */ task) => TERMINAL_STATES.has(task
 export const isDesired = (/** @type {Task} */ task) => !TERMINAL_STATES.has(task.desiredState);
 export const isRunning = (/** @type {Task} */ task) => task.state === "running" && !isDown(task.nodeId);
 export const hasFailed = (/** @type {Task} */ task) => task.state === "failed" || task.state === "rejected";
-export const isOfDrill = (/** @type {Problem} */ problem) => problem.id.startsWith("drill:");
 
 function applyMessage({ isComplete, tables }) {
   const { user, managers, problem, problems, drill } = tables.cluster ?? {};
@@ -299,7 +298,6 @@ function putTask(id, row, change) {
     changedAt,
     error,
     failures,
-    failingSince,
     run,
     isUnhealthy,
     ...volumes
@@ -317,7 +315,6 @@ function putTask(id, row, change) {
     changedAt,
     error,
     failures,
-    failingSince,
     run,
     isUnhealthy,
     volumes,

@@ -7,6 +7,9 @@ from datetime import UTC, datetime
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.criteria import (
+    criteria_of,
+)
 from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.root_rotation import find_awaited
@@ -16,22 +19,34 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes.groups import backup_target_of, data_of_service, group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.records import current_spec
-from swarm.model import restart
 from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
-from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero
+from swarm.model.health import (
+    Criteria,
+    Phase,
+    Replica,
+    ReplicaState,
+    judge_replica,
+    judge_service,
+)
+from swarm.model.modes import is_scaled_to_zero
+from swarm.model.ports import is_server
 from swarm.model.roots import is_rotating
 from swarm.model.schedules import (
     describe_failed_run,
     describe_left_out,
     is_idle,
-    is_of_current_run,
-    is_scheduled,
 )
 from swarm.model.stacks import stack_of
-from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
+from swarm.model.tasks import (
+    is_desired_running,
+    is_healthy,
+    is_terminal,
+    slot_key,
+    why_ended,
+)
 from swarm.model.transfers import describe_backup, describe_transfer, has_ended, kind_name
 from swarm.model.units import (
     NS_PER_HOUR,
@@ -42,7 +57,13 @@ from swarm.model.units import (
     human_duration,
     join_names,
 )
-from swarm.model.updates import awaits_promotion, describe_canary, is_paused, was_rolled_back
+from swarm.model.updates import (
+    awaits_promotion,
+    describe_canary,
+    is_paused,
+    last_of_update,
+    was_rolled_back,
+)
 from swarm.model.volumes import describe_volume, short_volume_name
 
 # A reboot takes less than this, and nobody should be woken for one.
@@ -55,8 +76,6 @@ _EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
 # A transfer that takes longer than this may hang, and holds up the next backups.
 _TRANSFER_PATIENCE_NS = 6 * NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
-# A task in one of these states is no problem, unless it follows a failure.
-_GOOD_STATES = (api.TASK_STATE_RUNNING, api.TASK_STATE_COMPLETE, api.TASK_STATE_SHUTDOWN)
 # The ids of these kinds of problems start with these words.
 TASKS, DRILL = "tasks", "drill"
 
@@ -220,6 +239,8 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem = make("update", f"Status of the last update: {service.update.message}")
         # A rollback that pauses has the start time of its update, and is news too.
         problem.episode = service.update.started_at_ns + is_paused(service)
+        blamed = last_of_update(service, view.tasks_of_service(service.id))
+        problem.task_id = blamed.id if blamed is not None else ""
         yield problem
     if awaits_promotion(service):
         problem = _warning("canary", describe_canary(service), 0, service.canary.running_since_ns)
@@ -308,26 +329,30 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     All reasons share one id, so that a service isn't reported as resolved when its reason changes.
     """
     spec = current_spec(view, service.id)
-    if is_scaled_to_zero(spec) or (is_scheduled(service) and is_idle(service)):
+    if is_scaled_to_zero(spec) or is_idle(service):
         return None
-    if is_per_node(spec) and not is_job(spec) and (lost := _examine_global(view, service)):
-        return lost
+    criteria = criteria_of(view, service, now_ns)
+    if criteria.view.no_node and (problem := _examine_global(view, criteria)):
+        return problem
+    # Most replicas of a large service are fine, and this skips them cheaply.
     keys = dict.fromkeys(
         slot_key(task)
         for task in view.tasks_of_service(service.id)
-        if task.failures or task.status.state not in _GOOD_STATES
+        if task.failures
+        or not (task.status.state == api.TASK_STATE_SHUTDOWN or is_healthy(task, spec))
     )
-    slots = [list(view.tasks_of_slot(*key)) for key in keys]
-    for tasks in slots:
-        if (problem := _examine_failures(view, service, spec, tasks, now_ns)) is not None:
-            return problem
-    desired = [task for tasks in slots for task in tasks if is_desired_running(task)]
-    if waiting := list(filter(needs_node, desired)):
+    replicas = [judge_replica(criteria, list(view.tasks_of_slot(*key))) for key in keys]
+    for replica in replicas:
+        # A container from `swarmctl run` may end in any way.
+        is_over = replica.state is ReplicaState.GIVEN_UP and is_container(spec)
+        if replica.is_broken and not is_over:
+            return _describe_broken(view, replica)
+    if waiting := [replica.task for replica in replicas if needs_node(replica.task)]:
         return _describe_unplaced(view, service, waiting)
     if service.held and not _waits_for_updates(view, service):
         awaited = " and ".join(map(describe_wait, waited_for(view, service))) or "its dependencies"
         return _warning(TASKS, f"This service waits for {awaited}", SERVICE_PATIENCE_NS)
-    starting = [task for task in desired if _is_starting(view, spec, task, now_ns)]
+    starting = [replica.task for replica in replicas if _is_late(spec, replica, now_ns)]
     if not starting:
         return None
     task = min(starting, key=lambda task: task.meta.created_at_ns)
@@ -339,40 +364,36 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     return _warning(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
 
 
-def _examine_global(view: View, service: api.Service) -> api.Problem | None:
-    """Return a problem if all tasks of a global service are on nodes that are down."""
-    desired = [task for task in view.tasks_of_service(service.id) if is_desired_running(task)]
-    if not desired or not all(is_down(view.node(task.node_id)) for task in desired):
+def _examine_global(view: View, criteria: Criteria) -> api.Problem | None:
+    """Return a problem if no node can run a global service, unless that is meant."""
+    shown = criteria.view
+    tasks = view.tasks_of_service(shown.service.id)
+    if lost := {view.node_name(task.node_id) for task in tasks if is_desired_running(task)}:
+        text = f"No task of this service runs without {join_names(sorted(lost))}"
+    elif is_server(shown.spec) or judge_service(criteria, tasks).phase is Phase.UNPLACED:
+        text = f"No node has a task of this service: {shown.no_node}"
+    else:
         return None
-    names = join_names(sorted({view.node_name(task.node_id) for task in desired}))
-    return _problem(TASKS, f"No task of this service runs without {names}", SERVICE_PATIENCE_NS)
+    return _problem(TASKS, text, SERVICE_PATIENCE_NS)
 
 
-def _examine_failures(
-    view: View, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task], now_ns: int
-) -> api.Problem | None:
-    """Return a problem if the replica has failed, and hasn't recovered."""
-    current = next(filter(is_desired_running, reversed(tasks)), tasks[-1])
-    streak = restart.streak_of(current, now_ns)
-    # A task that runs between crashes is still failing, but a single crash is over once it runs.
-    if streak.failures <= (current.status.state == api.TASK_STATE_RUNNING):
-        return None
-    outlook = ""
-    if not is_desired_running(current):
-        gave_up = has_failed(current) and not restart.should_restart(current, spec.task.restart)
-        if not gave_up or is_container(spec) or not is_of_current_run(service, current):
-            return None
-        outlook = ". It isn't restarted"
-    elif not current.slot and is_down(view.node(current.node_id)):
-        return None
-    text = f"{_name_task(view, current)} failed"
-    if streak.failures > 1:
-        text += f" {streak.failures:,} times in a row"
-    if (failed := next(filter(has_failed, reversed(tasks)), None)) is not None:
-        error = ellipsis(failed.status.err, _ERROR_WIDTH_MAX).rstrip(".") or "no reason was given"
-        text += f"{', last' if streak.failures > 1 else ''} on {view.node_name(failed.node_id)}"
-        text += f": {error}"
-    return _problem(TASKS, text + outlook, SERVICE_PATIENCE_NS, streak.since_ns)
+def _describe_broken(view: View, replica: Replica) -> api.Problem:
+    task, failures = replica.failure or replica.task, replica.streak.failures
+    text = f"{_name_task(view, task)} failed"
+    if failures > 1:
+        # Only the kept tasks show exits with code 0, so those have no exact count and no start.
+        text += f" {failures:,} times in a row" if replica.streak.since_ns else " repeatedly"
+    if replica.state is ReplicaState.UNHEALTHY:
+        task = replica.task
+        text = f"{_name_task(view, task)} fails its health check on {view.node_name(task.node_id)}"
+    elif replica.failure is not None:
+        error = ellipsis(why_ended(task.status), _ERROR_WIDTH_MAX)
+        text += f"{', last' if failures > 1 else ''} on {view.node_name(task.node_id)}: {error}"
+    if replica.state is ReplicaState.GIVEN_UP:
+        text += ". It isn't restarted"
+    problem = _problem(TASKS, text, SERVICE_PATIENCE_NS, replica.streak.since_ns)
+    problem.task_id = task.id
+    return problem
 
 
 def _describe_unplaced(
@@ -399,9 +420,10 @@ def _waits_for_updates(view: View, service: api.Service) -> bool:
     )
 
 
-def _is_starting(view: View, spec: api.ServiceSpec, task: api.Task, now_ns: int) -> bool:
-    """Return True if the task is on a node that is up, and should be running by now."""
-    if task.status.state >= api.TASK_STATE_RUNNING or is_down(view.node(task.node_id)):
+def _is_late(spec: api.ServiceSpec, replica: Replica, now_ns: int) -> bool:
+    """Return True if the replica is starting, and should be running by now."""
+    task = replica.task
+    if replica.state is not ReplicaState.STARTING or task.status.state >= api.TASK_STATE_RUNNING:
         return False
     is_due = task.start_after_ns <= now_ns and not is_container(spec)
     return is_due or task.desired_state == api.TASK_STATE_RUNNING

@@ -6,6 +6,9 @@ from collections.abc import Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.attention import problems
+from swarm.manager.core.criteria import (
+    is_global_without_tasks,
+)
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import by_writing_service
@@ -51,6 +54,10 @@ class ProblemTracker:
             yield
         for subject in list(self._dirty):
             self._record(subject, _examine(store, subject, now_ns), now_ns)
+            service = store.service(subject[1])
+            if service is not None and is_global_without_tasks(store, service):
+                # A change of any node can give it a problem, so it is rechecked even without one.
+                self._problems_by_subject.setdefault(subject, [])
             del self._dirty[subject]
             yield
 

@@ -15,7 +15,7 @@ from swarm.manager.core.orchestrator.update_status import abort_canary
 from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
 from swarm.model.reference import display_image
-from swarm.model.tasks import SlotKey, is_desired_running, is_healthy, task_name
+from swarm.model.tasks import SlotKey, is_desired_running, is_healthy, runs_unhealthy, task_name
 from swarm.model.units import format_duration
 from swarm.model.updates import is_canary_waiting
 
@@ -33,7 +33,7 @@ def review_canaries(ctx: PassContext, service: api.Service, spec: api.ServiceSpe
         if (task := _current_task(ctx, service, number)) is not None
     }
     new_tasks = [task for task in task_by_slot.values() if task.revision == service.task_revision]
-    if unhealthy := next(filter(_runs_unhealthy, new_tasks), None):
+    if unhealthy := next(filter(runs_unhealthy, new_tasks), None):
         abort_canary(ctx, service, unhealthy, "it is unhealthy")
         return True
     changed = copy_with(service)
@@ -61,12 +61,6 @@ def promotion_due_ns(service: api.Service) -> int | None:
 
 def _current_task(ctx: PassContext, service: api.Service, number: int) -> api.Task | None:
     return slots.current_task(ctx, slots.stored_tasks_of(ctx, SlotKey(service.id, number, "")))
-
-
-def _runs_unhealthy(task: api.Task) -> bool:
-    """Return True if an advisory health check fails. Any other check would end the task."""
-    status = task.status
-    return status.state == api.TASK_STATE_RUNNING and status.container.health == "unhealthy"
 
 
 def _is_done(ctx: PassContext, task: api.Task) -> bool:

@@ -16,7 +16,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.model import defaults
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_failed, is_excused, task_name
+from swarm.model.tasks import has_failed, is_excused, task_name, why_ended
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import (
     UPDATING_MESSAGE,
@@ -102,7 +102,7 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
         return
     if has_canary(service):
         if task.revision == service.task_revision and task.status.state in _ENDED_BY_ITSELF:
-            abort_canary(ctx, service, task, _why_ended(task))
+            abort_canary(ctx, service, task, why_ended(task.status))
         return
     config = config_of(service, spec)
     is_ignored = config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE
@@ -124,11 +124,6 @@ def abort_canary(ctx: PassContext, service: api.Service, task: api.Task, reason:
     status = copy_with(service.update, reason=reason)
     if problem := _roll_back(ctx, service, status, f"canary aborted {_blame_task(task, reason)}"):
         _pause_update(ctx, service, status, task, reason + problem)
-
-
-def _why_ended(task: api.Task) -> str:
-    error = " ".join(task.status.err.split()).rstrip(".")
-    return error or ("it failed" if has_failed(task) else "its command ended with exit code 0")
 
 
 def _blame_task(task: api.Task, reason: str) -> str:
@@ -183,7 +178,7 @@ def _apply_failure_action(
     config: api.UpdateConfig,
     task: api.Task,
 ) -> None:
-    status.reason = reason = _why_ended(task)
+    status.reason = reason = why_ended(task.status)
     if config.failure_action != api.UPDATE_FAILURE_ACTION_ROLLBACK or is_rolling_back(service):
         _pause_update(ctx, service, status, task, reason)
         return

@@ -16,6 +16,10 @@ from swarm.manager.core.attention.problems import (
     problems_of_node,
     problems_of_service,
 )
+from swarm.manager.core.criteria import (
+    criteria_of,
+    is_on_down_node,
+)
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator import rebalance
@@ -41,18 +45,23 @@ from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
 from swarm.model.autoscaling import describe_autoscaling, policy_of
 from swarm.model.conditions import conditions_of, describe_condition
+from swarm.model.health import (
+    Replica,
+    ReplicaState,
+    judge_replica,
+)
 from swarm.model.modes import desired_tasks, is_per_node
 from swarm.model.schedules import describe_schedule_status, is_idle, is_scheduled
 from swarm.model.tasks import (
-    SlotKey,
     data_of,
+    group_by_slot,
     has_failed,
     is_desired_running,
     is_terminal,
     slot_key,
     task_name,
 )
-from swarm.model.units import NS_PER_SECOND, format_duration
+from swarm.model.units import format_duration
 from swarm.model.updates import awaits_promotion, describe_canary
 from swarm.model.volumes import describe_volume
 
@@ -61,8 +70,6 @@ _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
 _SLOTS_MAX = 20
 _CONDITIONS_MAX = 5
-# A restarted replica is still reported as failing for this long after its last failure.
-_STEADY_NS = 5 * 60 * NS_PER_SECOND
 _RESTARTING = (
     f"swarmd is restarting there. The node keeps its tasks if it is back within "
     f"{RESTART_GRACE_S:g} s."
@@ -86,7 +93,8 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             answer.unmet_dependencies.extend(waited_for(view, service))
             answer.waits_for.extend(map(describe_wait, answer.unmet_dependencies))
             found = problems_of_service(view, service, now_ns)
-            answer.problems.extend(each for each in found if kind_of(each.id) != TASKS)
+            is_detailed = answer.failing or answer.waiting or answer.waits_for
+            answer.problems.extend(p for p in found if kind_of(p.id) != TASKS or not is_detailed)
             notes = [
                 _describe_last_change(service),
                 describe_schedule_status(service),
@@ -169,7 +177,7 @@ def _explain_tasks(
 ) -> api.ExplainResponse:
     nodes = count_nodes(view)
     live = [task for task in tasks if is_desired_running(task)]
-    known = [task for task in live if not task.node_id or not is_down(view.node(task.node_id))]
+    known = [task for task in live if not is_on_down_node(view, task)]
     placed = [task for task in live if is_active(task)][:_PLACED_MAX]
     outlook = _rebalancing_outlook(view, nodes, placed[0].service_id, now_ns) if placed else ""
     return api.ExplainResponse(
@@ -178,7 +186,7 @@ def _explain_tasks(
         running=sum(task.status.state == api.TASK_STATE_RUNNING for task in known),
         wanted=len(known),
         waiting=waiting_groups(view, [task for task in live if needs_node(task)], nodes),
-        failing=_failing_slots(view, tasks, now_ns)[:_FAILING_MAX],
+        failing=islice(_failing_slots(view, tasks, now_ns), _FAILING_MAX),
         placed=[_placed_task(view, nodes, task, outlook, now_ns) for task in sort_tasks(placed)],
     )
 
@@ -399,72 +407,50 @@ def _node_rejections(nodes: NodeSet, task: api.Task, demand: Demand) -> Iterable
             yield _rejection_by(info, reason)
 
 
-def _failing_slots(view: View, tasks: Iterable[api.Task], now_ns: int) -> list[api.FailingSlot]:
-    slots: dict[SlotKey, list[api.Task]] = {}
-    for task in tasks:
-        slots.setdefault(slot_key(task), []).append(task)
-    found = (_failing_slot(view, key, slots[key], now_ns) for key in sorted(slots))
-    return [slot for slot in found if slot is not None]
+def _failing_slots(view: View, tasks: Sequence[api.Task], now_ns: int) -> Iterable[api.FailingSlot]:
+    """Yield the replicas of one service that haven't recovered from a failure."""
+    service = view.service(tasks[0].service_id) if tasks else None
+    if service is None:
+        return
+    criteria = criteria_of(view, service, now_ns)
+    for of_slot in group_by_slot(tasks):
+        replica = judge_replica(criteria, of_slot)
+        if replica.failure is None:
+            continue
+        task, failed = replica.task, list(filter(criteria.is_failure, of_slot))
+        first = restart.first_failure(of_slot)
+        is_later = of_slot.index(task) > of_slot.index(replica.failure)
+        yield api.FailingSlot(
+            service_name=service.name,
+            slot=task.slot,
+            node_id=slot_key(task).node_id,
+            attempts=[
+                api.TaskAttempt(task_id=t.id, hostname=view.node_name(t.node_id), status=t.status)
+                for t in reversed(failed[-_ATTEMPTS_MAX:])
+            ],
+            outlook=_restart_outlook(replica, criteria.view.spec.task.restart, is_later=is_later),
+            next_attempt_at_ns=task.start_after_ns if _is_delayed(task, now_ns) else 0,
+            failures=replica.streak.failures,
+            failing_since_ns=replica.streak.since_ns,
+            first_task_id=first.id if first is not None else "",
+        )
 
 
-def _failing_slot(
-    view: View, key: SlotKey, tasks: Sequence[api.Task], now_ns: int
-) -> api.FailingSlot | None:
-    failed = list(filter(has_failed, tasks))
-    current = next((task for task in reversed(tasks) if is_desired_running(task)), None)
-    if not failed:
-        return None
-    last = failed[-1]
-    later = tasks[tasks.index(last) + 1 :]
-    if _is_repaired(last, later, current, now_ns):
-        return None
-    spec = view.spec(last.service_id, last.revision)
-    policy = spec.task.restart if spec is not None else api.RestartPolicy()
-    slot = api.FailingSlot(
-        service_name=last.service_name,
-        slot=key.slot,
-        node_id=key.node_id,
-        attempts=[
-            api.TaskAttempt(task_id=t.id, hostname=view.node_name(t.node_id), status=t.status)
-            for t in reversed(failed[-_ATTEMPTS_MAX:])
-        ],
-        outlook=_restart_outlook(current, last, later, policy),
-    )
-    if current is not None and _is_delayed(current, now_ns):
-        slot.next_attempt_at_ns = current.start_after_ns
-    slot.failures, slot.failing_since_ns = restart.streak_of(tasks[-1], now_ns)
-    if (first := restart.first_failure(tasks)) is not None:
-        slot.first_task_id = first.id
-    return slot
-
-
-def _is_repaired(
-    failed: api.Task, later: Sequence[api.Task], current: api.Task | None, now_ns: int
-) -> bool:
-    """Return True if a failure no longer explains the state of its slot.
-
-    `later` holds the slot's tasks that were created after the failed one.
-    """
-    restarted = next((task for task in later if task.running_at_ns), None)
-    if restarted is not None and (restarted is not current or is_terminal(restarted)):
-        return True  # The task has completed, or a drain, an update or a lost node replaces it.
-    is_running = current is not None and current.status.state == api.TASK_STATE_RUNNING
-    return is_running and failed.status.timestamp_ns < now_ns - _STEADY_NS
-
-
-def _restart_outlook(
-    current: api.Task | None, last: api.Task, later: Sequence[api.Task], policy: api.RestartPolicy
-) -> str:
-    if current is None or is_terminal(current):
-        if restart.should_restart(last, policy):
-            return "It restarts now."
+def _restart_outlook(replica: Replica, policy: api.RestartPolicy, *, is_later: bool) -> str:
+    """Say what happens next. `is_later` is True if the replica's task came after its failure."""
+    current = replica.task
+    if replica.state is ReplicaState.GIVEN_UP:
         if policy.condition == api.RESTART_CONDITION_NONE:
             return "It isn't restarted, because its restart condition is none."
+        if policy.condition == api.RESTART_CONDITION_ON_FAILURE and not has_failed(current):
+            return "It isn't restarted, because its restart condition is on-failure."
         return f"It isn't restarted again, because only {policy.max_attempts} restarts are allowed."
+    if is_terminal(current):
+        return "It restarts now."
     if current.status.state == api.TASK_STATE_RUNNING:
-        if current not in later:
+        if not is_later:
             return "The task that it should replace is still running."
-        if current.revision < last.revision:
+        if not replica.streak.failures:
             return "It has returned to the last good version."
         return "It is running again."
     if needs_node(current) and current.desired_state == api.TASK_STATE_RUNNING:

@@ -107,7 +107,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.PlannedObject: "id name old_service new_service",
     api.StackChange: "table id name action before after",
     api.WatchProblemsResponse: "problems",
-    api.Problem: "id subject subject_id name stack is_warning since_ns episode cause_id",
+    api.Problem: "id subject subject_id name stack is_warning since_ns episode cause_id task_id",
     api.WatchEvent: "object deleted",
     api.Object: "node service service_revision task network secret config",
     api.ClusterEvent: "store_version at_ns kind action id attributes",

@@ -2,39 +2,93 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
-from swarm.manager.core.orchestrator.depends_on import is_of_latest_run
+from swarm.manager.core.criteria import (
+    criteria_of,
+)
 from swarm.manager.core.store import View
-from swarm.model import defaults
+from swarm.model.health import (
+    Criteria,
+    Phase,
+    Replica,
+    ReplicaState,
+    ServiceHealth,
+    add_up,
+    judge_replica,
+)
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_in
+from swarm.model.modes import is_job, is_scaled_to_zero
 from swarm.model.schedules import is_scheduled
 from swarm.model.settings import has_schedule
-from swarm.model.tasks import has_failed, is_desired_running, slot_key
-from swarm.model.updates import awaited_to_complete, has_canary, in_progress, is_paused
+from swarm.model.stacks import COMPOSE_LABEL
+from swarm.model.tasks import SlotKey, slot_key
+from swarm.model.updates import awaited_to_complete, has_canary
 
 _SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
+_STARTED_NOTHING = api.ReleaseResult(
+    state=api.RELEASE_STATE_UNFINISHED, reason="it started nothing"
+)
+_WORST_FIRST = (api.RELEASE_STATE_FAILED, api.RELEASE_STATE_IN_PROGRESS, _SUCCEEDED.state)
+_FAILURE_BY_PHASE = {
+    Phase.QUARANTINED: "{} is in quarantine",
+    Phase.PAUSED: "the update of {} paused",
+    Phase.UNPLACED: "no node can run {}",
+}
+_PROGRESS_BY_PHASE = {
+    Phase.HELD: "{} waits for its dependencies",
+    Phase.UPDATING: "{} hasn't finished its update",
+    Phase.STOPPING: "{} hasn't stopped its surplus tasks",
+    Phase.ON_TRIAL: "{} hasn't run long enough",
+}
 
 
-def result_of(view: View, release: api.Release) -> api.ReleaseResult:
-    """Return the release's stored result, or else judge it by the present state."""
+def result_of(view: View, release: api.Release, now_ns: int = 0) -> api.ReleaseResult:
+    """Return the release's stored result, or else judge it by the present state.
+
+    A request that writes has no `now_ns`. It needs none, because the leader stores a success when
+    the last trial ends.
+    """
     if release.HasField("result"):
         return release.result
-    specs = specs_of(view, release)
-    if specs and all(map(is_scaled_to_zero, specs.values())):
-        # `compose create` proves nothing, and a rollback to its release would stop the stack.
-        return api.ReleaseResult(state=api.RELEASE_STATE_UNFINISHED, reason="it started nothing")
-    one_shots = one_shot_names(specs)
-    results = [
-        _judge_service(view, entry, specs[entry.name], is_one_shot=entry.name in one_shots)
-        for entry in release.services
-        if entry.name in specs
-    ]
-    failed = (result for result in results if result.state == api.RELEASE_STATE_FAILED)
-    return next(failed, None) or next((r for r in results if r != _SUCCEEDED), _SUCCEEDED)
+    judgement = Judgement(release, max(now_ns, release.meta.created_at_ns))
+    for _ in judgement.examine_tasks(view):
+        pass
+    return judgement.result
+
+
+class Judgement:
+    """A release's present result, and the time at which its last trial ends."""
+
+    def __init__(self, release: api.Release, now_ns: int) -> None:
+        self.release, self.now_ns = release, now_ns
+        self.result, self.trial_ends_ns = _SUCCEEDED, 0
+
+    def examine_tasks(self, view: View) -> Iterator[None]:
+        """Find the result. Yield after each task, so that the caller can do other work."""
+        specs, released_ns = specs_of(view, self.release), self.release.meta.created_at_ns
+        if specs and all(map(is_scaled_to_zero, specs.values())):
+            # `compose create` proves nothing, and a rollback to its release would stop the stack.
+            self.result = _STARTED_NOTHING
+        for entry in self.release.services:
+            service, released = view.service(entry.service_id), specs.get(entry.name)
+            if service is None or released is None or is_scaled_to_zero(released):
+                continue
+            criteria = criteria_of(view, service, self.now_ns)
+            # Like its deployment, a release ignores the health checks of the tasks that it keeps.
+            criteria = replace(criteria, checked_since_ns=released_ns)
+            replica_by_slot: dict[SlotKey, Replica] = {}
+            for key in map(slot_key, list(view.tasks_of_service(service.id))):
+                if key not in replica_by_slot and (tasks := list(view.tasks_of_slot(*key))):
+                    replica_by_slot[key] = judge_replica(criteria, tasks)
+                yield
+            health = add_up(criteria, replica_by_slot.values())
+            self.trial_ends_ns = max(self.trial_ends_ns, health.trial_ends_ns)
+            result = _describe_health(criteria, health, released)
+            self.result = min(self.result, result, key=lambda one: _WORST_FIRST.index(one.state))
 
 
 def specs_of(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:
@@ -69,76 +123,28 @@ def runs_alike(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     )
 
 
-def has_completed(view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
-    """Return True if the present run of a job has succeeded or was skipped."""
-    tasks = _present_tasks(view, service, is_one_shot=True)
-    return service.run_skipped or _covers_replicas(filter(_is_complete, tasks), tasks, spec)
-
-
-def _judge_service(
-    view: View, entry: api.ReleasedService, released: api.ServiceSpec, *, is_one_shot: bool
+def _describe_health(
+    criteria: Criteria, health: ServiceHealth, released: api.ServiceSpec
 ) -> api.ReleaseResult:
-    service = view.service(entry.service_id)
-    if (
-        service is None
-        or service.run_skipped
-        or is_scheduled(service)
-        or is_scaled_to_zero(released)
-    ):
-        return _SUCCEEDED
-    name, current = service.name, view.spec(service.id, service.revision) or released
+    service, phase, name = criteria.view.service, health.phase, released.annotations.name
     # A user's change would have stored the result, so this change is the reconciler's.
-    if not runs_alike(current, released):
+    if not (is_scheduled(service) or runs_alike(criteria.view.spec, released)):
         return _failed(f"{name} was rolled back automatically")
-    if is_paused(service):
-        return _failed(f"the update of {name} paused")
-    if service.held:
-        return _in_progress(f"{name} waits for its dependencies")
-    if has_canary(service):
+    if phase is Phase.CONVERGED:
+        return _SUCCEEDED
+    if phase in _FAILURE_BY_PHASE:
+        return _failed(_FAILURE_BY_PHASE[phase].format(name))
+    if broken := next((replica for replica in health.replicas if replica.is_broken), None):
+        is_unhealthy = broken.state is ReplicaState.UNHEALTHY
+        return _failed(f"{name} {'is unhealthy' if is_unhealthy else 'failed'}")
+    if has_canary(service) and not service.held:
         return _in_progress(f"the canary of {name} isn't promoted")
-    tasks = _present_tasks(view, service, is_one_shot=is_one_shot)
-    # The service may have been scaled since. Replicas that were added don't count.
-    smaller = min(released, current, key=replicas_in)
-    is_good = _is_complete if is_one_shot else _has_worked
-    if _covers_replicas(filter(is_good, tasks), tasks, smaller):
-        is_updating = (in_progress(service) or service.stable_revision) and not is_one_shot
-        return _in_progress(f"{name} hasn't finished its update") if is_updating else _SUCCEEDED
-    if any(map(has_failed, tasks)):
-        return _failed(f"{name} failed")
-    if service.pending.message and service.pending.revision == service.task_revision:
-        return _failed(f"no node can run {name}")
-    return _in_progress(f"{name} hasn't {'completed' if is_one_shot else 'started'}")
-
-
-def _present_tasks(view: View, service: api.Service, *, is_one_shot: bool) -> list[api.Task]:
-    """Return the tasks with the service's newest spec. For a one-shot, only its last run counts."""
-    tasks = (t for t in view.tasks_of_service(service.id) if t.revision == service.task_revision)
-    return [task for task in tasks if not is_one_shot or is_of_latest_run(view, service, task)]
-
-
-def _covers_replicas(
-    good: Iterable[api.Task], tasks: Sequence[api.Task], spec: api.ServiceSpec
-) -> bool:
-    """Return True if each replica has one of the `good` tasks."""
-    slots = set(map(slot_key, good))
-    if not is_per_node(spec):
-        return len(slots) >= replicas_in(spec)
-    if not tasks:
-        # The nodes that match a global service's constraints may not have joined yet.
-        return bool(spec.task.placement.constraints) and not is_job(spec)
-    return bool(slots) and all(slot_key(t) in slots for t in tasks if is_desired_running(t))
-
-
-def _is_complete(task: api.Task) -> bool:
-    return task.status.state == api.TASK_STATE_COMPLETE
-
-
-def _has_worked(task: api.Task) -> bool:
-    """Return True if the task has run, and didn't fail right after its start."""
-    if not task.running_at_ns:
-        return _is_complete(task)
-    ran_ns = task.status.timestamp_ns - task.running_at_ns
-    return not has_failed(task) or ran_ns > defaults.UPDATE_MONITOR_NS
+    # `compose up` doesn't wait for a first trial, so its release is good until a task fails.
+    is_first_trial = phase is Phase.ON_TRIAL and not any(r.streak.failures for r in health.replicas)
+    if is_first_trial and COMPOSE_LABEL in released.annotations.labels:
+        return _SUCCEEDED
+    starting = "{} hasn't completed" if criteria.must_complete else "{} isn't ready"
+    return _in_progress(_PROGRESS_BY_PHASE.get(phase, starting).format(name))
 
 
 def _failed(reason: str) -> api.ReleaseResult:

@@ -123,14 +123,14 @@ def require_releases(view: View, stack: str) -> list[api.Release]:
     return releases
 
 
-def history(view: View, stack: str) -> Iterator[api.ReleaseView]:
+def history(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
     """Yield the stack's releases with their results and changes, oldest first."""
     specs_by_number: dict[int, dict[str, api.ServiceSpec]] = {0: {}}
     for release in require_releases(view, stack):
         specs = specs_by_number[release.number] = specs_of(view, release)
         previous = specs_by_number.get(release.number - 1)
         shown = api.ReleaseView(release=release)
-        shown.release.result.CopyFrom(result_of(view, release))
+        shown.release.result.CopyFrom(result_of(view, release, now_ns))
         shown.changes.extend(_changes_between(previous, specs) if previous is not None else ())
         yield shown
 

@@ -7,13 +7,21 @@ its jobs don't run again, because an old migration can damage a newer schema.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 
 from swarm import api
+from swarm.manager.core.criteria import (
+    criteria_of,
+)
 from swarm.manager.core.errors import ChangedSincePlan, FailedPrecondition
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.validate import releases, service, stack
-from swarm.manager.core.validate.release_result import has_completed, one_shot_names, result_of
+from swarm.manager.core.validate.release_result import one_shot_names, result_of
+from swarm.model.health import (
+    Phase,
+    judge_service,
+)
 from swarm.model.messages import copy_with
 from swarm.model.networks import overlay_networks_of
 from swarm.model.updates import is_paused, is_rolling_back
@@ -56,7 +64,8 @@ def rollback(
 
 def _find_target(view: View, request: api.RollbackStackRequest) -> api.Release:
     kept = releases.require_releases(view, request.name)
-    written = kept[-1].meta.version
+    # A deployment also writes the release before its own. The newest changes when it succeeds.
+    written = kept[-2:][0].meta.version
     if request.HasField("check_index") and written > request.check_index:
         raise ChangedSincePlan("stack", request.name, written, request.check_index)
     hint = f"Choose one from `swarmctl stack history {request.name}`, and pass it to --to."
@@ -132,7 +141,7 @@ def _restore_service(
         running = draft.spec(old.id, old.stable_revision) or before
         spec.task.force_update = running.task.force_update
         is_same = releases.is_same_spec(service.normalize_spec(draft, spec, before), before)
-        if is_same and _is_settled(draft, old, before, is_one_shot=is_one_shot):
+        if is_same and _is_settled(draft, old, is_one_shot=is_one_shot):
             work.record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
         if is_same and is_one_shot:
@@ -147,10 +156,12 @@ def _restore_service(
     work.add_part(part)
 
 
-def _is_settled(view: View, row: api.Service, spec: api.ServiceSpec, *, is_one_shot: bool) -> bool:
+def _is_settled(view: View, row: api.Service, *, is_one_shot: bool) -> bool:
     """Return True if the service shows no trace of a failed release."""
     if is_one_shot:
-        return has_completed(view, row, spec)
+        criteria = replace(criteria_of(view, row, 0), is_awaited=True)
+        health = judge_service(criteria, view.tasks_of_service(row.id))
+        return health.phase in (Phase.UPDATING, Phase.CONVERGED)
     return not (row.held or is_paused(row) or is_rolling_back(row))
 
 

@@ -1,7 +1,7 @@
 // The first page: are my applications up, what needs me, and would we survive the loss of a node?
 
 import { listApplications } from "../applications.js";
-import { count, listWords } from "../format.js";
+import { count } from "../format.js";
 import { healthOfManagers, healthOfService } from "../health.js";
 import { html } from "../hooks.js";
 import { Applications } from "../parts/applications.js";
@@ -9,7 +9,7 @@ import { Problems, Summary } from "../parts/basics.js";
 import { ClusterDrill } from "../parts/drill.js";
 import { Managers } from "../parts/managers.js";
 import { ClusterMap } from "../parts/map.js";
-import { cluster, isOfDrill } from "../store.js";
+import { cluster } from "../store.js";
 
 // A longer list would push the map off the screen.
 const APPLICATIONS_SHOWN = 5;
@@ -31,7 +31,7 @@ export function ClusterPage() {
       <aside>
         <section aria-labelledby="attention">
           <h2 id="attention">Needs attention</h2>
-          <${Attention} managers=${managers} applications=${applications} />
+          <${Attention} managers=${managers} />
         </section>
         <${ClusterDrill} />
         <section aria-labelledby="managers">
@@ -45,18 +45,14 @@ export function ClusterPage() {
   `;
 }
 
-function Attention({ managers, applications }) {
-  const problems = cluster.problems?.filter((problem) => !isOfDrill(problem));
+function Attention({ managers }) {
+  const { problems } = cluster;
   const total = cluster.services.size;
   if (!problems) return html`<p class="quiet">The managers haven't listed the services yet.</p>`;
   if (problems.length) return html`<${Problems} problems=${problems} />`;
   // The list of problems needs a leader, and takes a few seconds to notice a lost manager.
   if (cluster.report && managers.level !== "good")
     return html`<${Summary} health=${{ level: managers.level, text: "The managers aren't all well. See below." }} />`;
-  // The managers give a service some time to recover before they list it.
-  const down = applications.filter((one) => one.status.level === "bad").map((one) => one.name);
-  if (down.length)
-    return html`<${Summary} health=${{ level: "bad", text: `Look at ${listWords(down, APPLICATIONS_SHOWN)}.` }} />`;
   const idle = [...cluster.services.values()].filter((service) => !healthOfService(service).running).length;
   const text = idle
     ? `Nothing needs attention. ${count(idle, "service")} of ${total} ${idle === 1 ? "has" : "have"} finished or stopped.`

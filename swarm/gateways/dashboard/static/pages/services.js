@@ -8,9 +8,7 @@ import { AddressLinks, Badge, Message, ServiceLink } from "../parts/basics.js";
 import { TablePage, usageColumn } from "../parts/table.js";
 import { cluster, specOfService } from "../store.js";
 
-// The reason after a colon can be long, and the service's page has it.
-const summarize = ({ text, remark }) =>
-  `${text.replace(/: .*/s, ".")}${remark ? " It needs attention." : ""}`;
+const summarize = ({ text, remark }) => `${text}${remark ? " It needs attention." : ""}`;
 
 export const SERVICE_COLUMNS = [
   {

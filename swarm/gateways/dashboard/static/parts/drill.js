@@ -3,8 +3,8 @@
 import { useState } from "preact/hooks";
 import { dateAndTime, timeOfDay } from "../format.js";
 import { html, useStream } from "../hooks.js";
-import { cluster, isAdmin, isDown, isOfDrill, nameOfNode } from "../store.js";
-import { Message, NodeLink, Problems, ServiceLink, Summary } from "./basics.js";
+import { cluster, isAdmin, isDown, nameOfNode } from "../store.js";
+import { Message, NodeLink, ServiceLink, Summary } from "./basics.js";
 
 // A large cluster can have thousands of findings. `swarmctl drill` has them all.
 const FINDINGS_SHOWN = 20;
@@ -17,13 +17,11 @@ const exceptions = (losses) =>
 /** Would the cluster survive the loss of a node? The managers' latest drill of all nodes tells. */
 export function ClusterDrill() {
   const { drill } = cluster;
-  const problems = cluster.problems?.filter(isOfDrill) ?? [];
   const findings = drill?.losses.flatMap((loss) => loss.findings).length ?? 0;
   return html`
     <section aria-labelledby="drill">
       <h2 id="drill">If a node is lost</h2>
-      ${cluster.problems && (isAdmin() || !problems.length) && html`<${Summary} health=${summarizeDrill()} />`}
-      ${!isAdmin() && problems.length > 0 && html`<${Problems} problems=${problems} />`}
+      ${cluster.problems && html`<${Summary} health=${summarizeDrill()} />`}
       ${drill?.lossesPlanned && !findings ? html`<p class="quiet">This is the drill of ${dateAndTime(drill.startedAt)}.</p>` : null}
       ${
         findings > 0 &&
@@ -38,8 +36,7 @@ function summarizeDrill() {
   const { drill } = cluster;
   if (cluster.nodes.size === 1)
     return { level: "busy", text: "You have one node, so everything stops without it." };
-  if (!isAdmin())
-    return { level: "ended", text: "No service is known to stay down. Only admins see the whole drill." };
+  if (!isAdmin()) return { level: "ended", text: "Only admins see the results of drills." };
   if (!drill?.lossesPlanned)
     return { level: "ended", text: "The managers have no result yet. Run `swarmctl drill` to find out." };
   const fatal = drill.losses.filter((loss) => loss.findings.some(isFatal));

@@ -1,9 +1,10 @@
 // A service's revisions and a stack's releases, with who changed what, and when.
 
+import { useRef } from "preact/hooks";
 import { useState } from "preact/hooks";
 import { ago, sentence } from "../format.js";
 import { healthOfService } from "../health.js";
-import { html, useAnswer } from "../hooks.js";
+import { html, POLL_MS, useAnswer } from "../hooks.js";
 import { canChange, canChangeStack } from "../store.js";
 import { Badge, Differences, DigestsChoice } from "./basics.js";
 import { ChangeButton } from "./plan.js";
@@ -32,7 +33,11 @@ export function Releases({ stack, services }) {
   const state = services
     .map((one) => `${one.revision} ${one.updateState} ${healthOfService(one).text}`)
     .join();
-  const releases = useAnswer("Releases", { stack }, state)?.releases;
+  // A trial ends without such a change, so a release in progress is also read regularly.
+  const isOpen = useRef(false);
+  const round = isOpen.current ? Math.floor(Date.now() / POLL_MS) : 0;
+  const releases = useAnswer("Releases", { stack }, `${state} ${round}`)?.releases;
+  isOpen.current = releases?.[0]?.result === "in progress";
   const entries = (releases ?? []).map(
     ({ number, createdAt, author, result, reason, rollbackTo, changes }, index) => ({
       title: `Release ${number}`,

@@ -14,11 +14,14 @@ export function Slots({ slots, onLogs, onTerminal }) {
   const [unfolded, setUnfolded] = useState("");
   const [explained, setExplained] = useState(/** @type {Task | null} */ (null));
   // Slots with problems come first, so that they are on the first page.
-  const isFine = (slot) => Number(!slot.failure && isRunning(slot.current));
+  const isFine = (slot) => Number(isRunning(slot.current) && !slot.current.isUnhealthy);
+  // A task that is starting shows the error of the task that it replaces.
+  const errorOf = ({ current, tasks }) =>
+    current.error || (current.failures && !isRunning(current) ? tasks[1]?.error : "");
   const rows = slots
     .toSorted((a, b) => isFine(a) - isFine(b))
     .flatMap((slot) => [
-      { id: slot.key, slot, task: slot.current, error: slot.current.error || slot.failure?.error },
+      { id: slot.key, slot, task: slot.current, error: errorOf(slot) },
       ...slot.tasks
         .filter((task) => unfolded === slot.key && task !== slot.current)
         .map((task) => ({ id: task.id, task, error: task.error })),

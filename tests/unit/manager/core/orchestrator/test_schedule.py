@@ -5,7 +5,7 @@ from datetime import datetime
 import pytest
 
 from swarm import api
-from swarm.client.operations.progress import check_convergence
+from swarm.client.operations.progress import progress_of
 from swarm.manager.api.views import service_view
 from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.cluster_events import events_of
@@ -13,6 +13,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import releases, service, stack
+from swarm.model.health import Criteria
 from swarm.model.restart import has_run
 from swarm.model.schedules import describe_schedule, describe_schedule_problem
 from swarm.model.tasks import is_terminal
@@ -82,8 +83,10 @@ def test_deployment_succeeds_without_a_run(jobs):
     jobs.deploy(job())
     jobs.deploy(job(image="v2"))
     assert not jobs.store.tasks()
-    assert check_convergence(service_view(jobs.row, jobs.store), []).converged
-    results = {view.release.result.state for view in releases.history(jobs.store, "shop")}
+    assert progress_of(Criteria(service_view(jobs.row, jobs.store)), []).converged
+    results = {
+        view.release.result.state for view in releases.history(jobs.store, "shop", jobs.now_ns)
+    }
     assert results == {api.RELEASE_STATE_SUCCEEDED}
     assert describe_schedule(jobs.row) == "The next run is at 2027-01-01 00:01:00 UTC."
     # Otherwise `compose up` would restart the job, and `compose stop` would pass it over.

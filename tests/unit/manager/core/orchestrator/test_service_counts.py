@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.client.operations.progress import progress_of
+from swarm.client.operations.service_states import ServiceState
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.scheduler.demand import demand_of
@@ -23,7 +24,8 @@ def seen(cluster, name):
     view = service_view(cluster.store.service(name), cluster.store)
     view.no_node = why_no_node(list(cluster.store.nodes()), demand_of(view.spec))
     view.constraints_unmet = "no node meets" in view.no_node
-    return progress_of(view, [task_view(task, cluster.store) for task in cluster.tasks(name)])
+    state = ServiceState(view, [task_view(task, cluster.store) for task in cluster.tasks(name)])
+    return progress_of(state.criteria, state.tasks)
 
 
 def test_tasks_on_a_node_that_is_down_do_not_count(cluster):

@@ -86,7 +86,7 @@ class Shop(SmallCluster):
         return plan(copy, [api.PlannedChange(**change)], self.ids, self.now_ns)
 
     def results(self) -> dict[int, int]:
-        found = releases.history(self.store, "shop")
+        found = releases.history(self.store, "shop", self.now_ns)
         return {view.release.number: view.release.result.state for view in found}
 
 
@@ -122,7 +122,7 @@ def deploy_with_secret(shop: Shop, data: bytes) -> None:
 def test_partial_deployment_records_the_whole_stack(shop):
     shop.deploy(spec("db"), spec("web"))
     shop.deploy(spec("web", "v2"))
-    newest = list(releases.history(shop.store, "shop"))[-1]
+    newest = list(releases.history(shop.store, "shop", shop.now_ns))[-1]
     assert [entry.name for entry in newest.release.services] == ["db", "web"]
     assert [(c.name, c.action) for c in newest.changes] == [("web", api.STACK_ACTION_UPDATED)]
     assert (newest.release.who, shop.results()) == ("ann", {1: SUCCEEDED, 2: SUCCEEDED})
@@ -145,7 +145,7 @@ def test_start_after_a_stop_adds_no_release(shop):
 
 
 def test_release_that_is_replaced_early_is_unfinished(shop):
-    shop.deploy(spec("web"), seconds=0)
+    shop.deploy(spec("web"))
     shop.deploy(spec("web", "v2"), seconds=0)
     assert shop.results()[2] == api.RELEASE_STATE_IN_PROGRESS
     shop.deploy(spec("web", "v3"))

@@ -1,0 +1,49 @@
+"""Gather from the store what `swarm.model.health` needs to judge a service."""
+
+from swarm import api
+from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.explain import why_no_node, why_unfit
+from swarm.manager.core.store import View, is_down
+from swarm.model.health import Criteria
+from swarm.model.modes import is_per_node
+from swarm.model.schedules import acting_revision
+from swarm.model.tasks import is_desired_running
+
+
+def criteria_of(view: View, service: api.Service, now_ns: int) -> Criteria:
+    shown = api.ServiceView(service=service, spec=view.spec(service.id, acting_revision(service)))
+    if is_global_without_tasks(view, service):
+        nodes, demand = list(view.nodes()), demand_of(shown.spec)
+        shown.no_node = why_no_node(nodes, demand)
+        shown.constraints_unmet = not any(map(demand.meets_constraints, nodes))
+    return Criteria(
+        shown,
+        now_ns,
+        is_node_down=lambda task: is_on_down_node(view, task),
+        is_left_as_is=lambda task: is_left_as_is(view, task),
+        is_awaited=is_migration(view, service),
+    )
+
+
+def is_global_without_tasks(view: View, service: api.Service) -> bool:
+    """Return True if only a look at all nodes can tell whether the service lacks something."""
+    spec = view.spec(service.id, service.revision)
+    if spec is None or not is_per_node(spec):
+        return False
+    desired = filter(is_desired_running, view.tasks_of_service(service.id))
+    return all(is_on_down_node(view, task) for task in desired)
+
+
+def is_on_down_node(view: View, task: api.Task) -> bool:
+    return bool(task.node_id) and is_down(view.node(task.node_id))
+
+
+def is_left_as_is(view: View, task: api.Task) -> bool:
+    """Return True if a global service's task keeps its spec, as its node can't run the newest."""
+    service = view.service(task.service_id)
+    if task.slot or service is None or task.revision == service.task_revision:
+        return False
+    node = view.node(task.node_id)
+    demand = demand_of(view.spec(service.id, service.task_revision))
+    return node is not None and why_unfit(node, demand) is not None

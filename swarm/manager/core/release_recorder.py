@@ -1,0 +1,78 @@
+"""Store a release's success when it is proved, so that no later failure can take it back."""
+
+from collections.abc import Iterator
+from itertools import islice
+
+from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller
+from swarm.manager.core.store import StoreChange, StoreObject, View, precondition
+from swarm.manager.core.validate.release_result import Judgement
+from swarm.manager.core.volumes.records import current_spec
+from swarm.model.messages import copy_with
+from swarm.model.stacks import stack_of
+from swarm.model.timers import Wakeups
+
+# A pass looks at this many tasks, which takes about 3 ms.
+_TASKS_PER_PASS = 200
+
+
+class ReleaseRecorder(Controller):
+    """Judges a stack's newest release again after each change, until it has a result."""
+
+    def __init__(self) -> None:
+        self._dirty_stacks: dict[str, None] = {}
+        self._trial_ends = Wakeups[str, int]()
+        self._current: tuple[Judgement, Iterator[None]] | None = None
+
+    def load_row(self, row: StoreObject, view: View, _now: float) -> None:
+        if isinstance(row, api.Service):
+            self.retry_row(row, view)
+
+    def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
+        self.retry_row(change.row, view)
+
+    def retry_row(self, row: StoreObject, view: View) -> None:
+        if isinstance(row, api.Release):
+            self._dirty_stacks[row.stack] = None
+        elif isinstance(row, api.Task | api.Service):
+            spec = current_spec(view, row.service_id if isinstance(row, api.Task) else row.id)
+            if stack := stack_of(spec.annotations.labels):
+                self._dirty_stacks[stack] = None
+
+    def next_wakeup(self, ctx: PassContext) -> float | None:
+        has_work = self._current or self._dirty_stacks
+        return ctx.now if has_work else ctx.to_monotonic(self._trial_ends.earliest())
+
+    def run_pass(self, ctx: PassContext) -> None:
+        self._dirty_stacks |= dict.fromkeys(self._trial_ends.pop_due(ctx.now_ns))
+        current, self._current = self._current or self._begin_judgement(ctx), None
+        if current is None:
+            return
+        judgement, steps = current
+        with ctx.quarantine.guard(api.TABLE_RELEASE, judgement.release.id):
+            if len(list(islice(steps, _TASKS_PER_PASS))) == _TASKS_PER_PASS:
+                self._current = current
+            else:
+                self._record(ctx, judgement)
+
+    def _begin_judgement(self, ctx: PassContext) -> tuple[Judgement, Iterator[None]] | None:
+        for stack in list(islice(self._dirty_stacks, _TASKS_PER_PASS)):
+            del self._dirty_stacks[stack]
+            for release in ctx.draft.base.releases_of(stack)[-1:]:
+                if not release.HasField("result"):
+                    judgement = Judgement(release, ctx.now_ns)
+                    return judgement, judgement.examine_tasks(ctx.draft.base)
+        return None
+
+    def _record(self, ctx: PassContext, judgement: Judgement) -> None:
+        release = judgement.release
+        if judgement.trial_ends_ns > judgement.now_ns:
+            self._trial_ends.set(release.stack, judgement.trial_ends_ns)
+        elif judgement.result.state == api.RELEASE_STATE_SUCCEEDED and (
+            release in ctx.draft.releases_of(release.stack)
+        ):
+            proved = copy_with(release)
+            proved.result.CopyFrom(judgement.result)
+            with ctx.draft.group(("releases", release.stack), [precondition(release)]):
+                ctx.draft.replace(proved)
