@@ -36,7 +36,9 @@ def find_condition(
 
 def is_blocked(node: api.Node | None) -> bool:
     """Return True if a condition keeps tasks from starting on the node."""
-    return node is not None and find_condition(node, api.CONDITION_EFFECT_BLOCK) is not None
+    if node is None or not node.description.conditions:
+        return False
+    return find_condition(node, api.CONDITION_EFFECT_BLOCK) is not None
 
 
 def list_kinds(node: api.Node) -> list[str]:

@@ -34,10 +34,11 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
 
     Down and drained nodes need no sentence, because their status already shows it.
     """
-    if name := records.find_abandoned(view, task):
-        yield Eviction.VOLUME_ABANDONED, f"its {describe_volume(name)} was abandoned"
-    if (transfer := holds.hold_on(view, task)) is not None:
-        yield Eviction.VOLUME_HELD, f"stopped for the {describe_transfer(transfer)}"
+    if data_of(task):
+        if name := records.find_abandoned(view, task):
+            yield Eviction.VOLUME_ABANDONED, f"its {describe_volume(name)} was abandoned"
+        if (transfer := holds.hold_on(view, task)) is not None:
+            yield Eviction.VOLUME_HELD, f"stopped for the {describe_transfer(transfer)}"
     node, demand = view.node(task.node_id), nodes.demand(view, task.service_id, task.revision)
     if is_down(node):
         yield Eviction.NODE_DOWN, ""
