@@ -71,7 +71,7 @@ class Criteria:
     # The time on the leader's clock.
     now_ns: int = 0
     is_node_down: Callable[[api.Task], bool] = lambda _: False
-    # Says whether a global service's task keeps its spec, because its node can't run the newest.
+    # Says whether a global service's task isn't replaced, because its node can take no new one.
     is_left_as_is: Callable[[api.Task], bool] = lambda _: False
     # A task that was created before this time needn't pass its health check.
     checked_since_ns: float = 0
@@ -79,7 +79,8 @@ class Criteria:
     is_awaited: bool = False
     # If True, the service's update doesn't matter, and older specs count as well as the newest.
     any_version: bool = False
-    # This shortens the trial, except for canaries and for replicas that have failed.
+    # This shortens the trial, and a passed health check then ends it. Canaries and replicas that
+    # have failed always get the whole trial.
     trial_max_ns: float = math.inf
 
     @cached_property
@@ -176,7 +177,7 @@ def add_up(criteria: Criteria, judged: Collection[Replica]) -> ServiceHealth:
 
     if given_up and (criteria.must_complete or (given_up == missing and not is_updating)):
         phase = Phase.GIVEN_UP
-    elif missing or len(wanted) > total or not (total or _may_be_empty(criteria)):
+    elif missing or len(wanted) > total or _runs_nowhere(criteria, replicas):
         phase = Phase.UNPLACED if is_unplaced or criteria.view.no_node else Phase.STARTING
     elif is_updating:
         phase = Phase.UPDATING
@@ -201,10 +202,13 @@ def _overriding_phase(criteria: Criteria) -> Phase | None:
     return Phase.PAUSED if is_paused(service) else Phase.HELD if service.held else None
 
 
-def _may_be_empty(criteria: Criteria) -> bool:
-    """Return True if the service is scaled to 0, or is for nodes that get their labels later."""
+def _runs_nowhere(criteria: Criteria, replicas: Sequence[Replica]) -> bool:
+    """Return True if no node has a global service's newest spec, although one should."""
+    # Constraints that match no node are meant for nodes that get their labels later.
     is_for_later = criteria.view.constraints_unmet and not criteria.must_complete
-    return is_for_later or not is_per_node(criteria.view.spec)
+    if is_for_later or not is_per_node(criteria.view.spec):
+        return False
+    return all(criteria.is_left_as_is(replica.task) for replica in replicas)
 
 
 def is_stopping(criteria: Criteria, task: api.Task) -> bool:
@@ -258,6 +262,8 @@ def _is_wanted(criteria: Criteria, task: api.Task) -> bool:
         return True
     if task.desired_state == api.TASK_STATE_REMOVE or is_scaled_to_zero(criteria.view.spec):
         return False
+    if criteria.is_left_as_is(task) and not is_result:
+        return False
     awaits_restart = task.slot > 0 and criteria.is_failure(task)
     is_over = _has_ended_for_good(criteria, task)
     return (awaits_restart or is_over) and not criteria.is_outdated(task)
@@ -305,7 +311,7 @@ def _find_failures(
 def _trial_ends_ns(criteria: Criteria, task: api.Task, streak: FailureStreak) -> int:
     """Return the time at which a running task has proved itself, or 0 if it needn't."""
     trial_ns = criteria.trial_ns
-    if not (streak.failures or task.slot in criteria.view.service.canary.slots):
-        is_checked = task.status.container.health == "healthy"
-        trial_ns = 0 if is_checked else int(min(trial_ns, criteria.trial_max_ns))
+    is_suspect = streak.failures or task.slot in criteria.view.service.canary.slots
+    if criteria.trial_max_ns < trial_ns and not is_suspect:
+        trial_ns = 0 if task.status.container.health == "healthy" else int(criteria.trial_max_ns)
     return task.running_at_ns + trial_ns if trial_ns else 0

@@ -4,8 +4,10 @@ from swarm import api
 from swarm.client.operations.service_states import ServiceState
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.attention.tracker import ProblemTracker
-from swarm.manager.core.criteria import criteria_of
+from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.validate import stack
+from swarm.model.modes import is_per_node
 from tests.support.small_cluster import SECOND, SmallCluster
 
 NEVER = {"condition": api.RESTART_CONDITION_NONE}
@@ -72,8 +74,11 @@ class ProgramsCluster(SmallCluster):
         """Return all services as a client would read them."""
         states = []
         for row in self.store.services():
-            view, known = service_view(row, self.store), criteria_of(self.store, row, 0).view
-            view.no_node, view.constraints_unmet = known.no_node, known.constraints_unmet
+            view = service_view(row, self.store)
+            nodes, demand = list(self.store.nodes()), demand_of(view.spec)
+            if is_per_node(view.spec) or row.HasField("pending"):
+                view.no_node = why_no_node(nodes, demand)
+                view.constraints_unmet = not any(map(demand.meets_constraints, nodes))
             states.append(
                 ServiceState(view, [task_view(t, self.store) for t in self.tasks(row.id)])
             )

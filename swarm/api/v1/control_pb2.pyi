@@ -248,7 +248,7 @@ class TaskView(_message.Message):
     node_down: _builtins.bool
     """True if the task's node is down or removed, so the task's real state is unknown."""
     left_as_is: _builtins.bool
-    """True if a global service's task keeps an older spec because its node can't run the newest."""
+    """True if a global service's task is outdated or has failed, but its node can take no new one."""
     @_builtins.property
     def task(self) -> _task_pb2.Task: ...
     @_builtins.property

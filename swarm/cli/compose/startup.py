@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Collection, Sequence
 from contextlib import closing
@@ -51,7 +52,11 @@ class Startup:
         self._known_task_ids = {task.id for state in before for task in state.tasks}
         revisions = {(state.view.service.id, state.view.service.revision) for state in before}
         self._monitor = DeploymentMonitor(
-            before, revisions, verify_s=0, scaling=scaling, awaits_health=must_run
+            before,
+            revisions,
+            verify_s=0,
+            scaling=scaling,
+            checked_since_ns=0 if must_run else math.inf,
         )
         self._must_run = must_run
         self._quiet = quiet

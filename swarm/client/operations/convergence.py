@@ -94,7 +94,11 @@ def wait_for_services(
     # An earlier rollback of a dependency isn't a failure of this change.
     wanted = {(view.service.id, view.service.revision) for view in (*accepted, *dependencies)}
     before = read_states(client, [*views, *dependencies])
-    monitor = DeploymentMonitor(before, wanted, verify_s=verify_s, scaling=scaling)
+    # Only the tasks that this change creates must pass their health checks.
+    since_ns = math.inf if scaling else max((view.spec_created_at_ns for view in views), default=0)
+    monitor = DeploymentMonitor(
+        before, wanted, verify_s=verify_s, scaling=scaling, checked_since_ns=since_ns
+    )
 
     def wake_in_s() -> float:
         verified_in_s = (monitor.next_verified_ns - time.time_ns()) / NS_PER_SECOND

@@ -17,10 +17,7 @@ from swarm.client.operations.progress import Convergence, progress_of, timeout_m
 from swarm.client.operations.service_states import ServiceState, ended_task_ids
 from swarm.model import defaults
 from swarm.model.containers import is_container
-from swarm.model.health import (
-    Phase,
-    ReplicaState,
-)
+from swarm.model.health import Phase, ReplicaState
 from swarm.model.reasons import cause_of, reason_of, unmet_of
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import (
@@ -28,7 +25,6 @@ from swarm.model.tasks import (
     container_name_of,
     is_desired_running,
     is_terminal,
-    runs_unhealthy,
     slot_key,
     why_ended,
 )
@@ -60,15 +56,14 @@ class DeploymentError(SwarmError):
 class DeploymentMonitor:
     """Judges services while a command waits for them.
 
-    `before` holds their earlier states. Tasks that had ended or were unhealthy by then don't count,
-    because the user may have removed the cause. A rollback is a failure, unless it led to a pair of
-    service ID and revision in `wanted_revisions`.
+    `before` holds their earlier states. Tasks that had ended by then don't count, because the user
+    may have removed the cause. A rollback is a failure, unless it led to a pair of service ID and
+    revision in `wanted_revisions`.
 
     A new task must stay up for the service's `--update-monitor`. `verify_s` shortens that time for
     replicas that haven't failed. With `scaling`, the change has left the tasks' spec alone, so it
     needn't wait for an update that is paused, held or has a canary. An update whose canaries run
-    has converged, and so have the services that wait for it. Without `awaits_health`, a task that
-    runs needn't pass its health check.
+    has converged, and so have the services that wait for it. `Criteria` has `checked_since_ns`.
     """
 
     def __init__(
@@ -78,7 +73,7 @@ class DeploymentMonitor:
         *,
         verify_s: float = math.inf,
         scaling: bool = False,
-        awaits_health: bool = True,
+        checked_since_ns: float = 0,
     ) -> None:
         self._counted_ids = ended_task_ids(before)
         self._wanted_revisions = wanted_revisions
@@ -86,11 +81,10 @@ class DeploymentMonitor:
         self._scaling = scaling
         self._failures_by_slot = Counter[SlotKey]()
         self._rejections_by_place = Counter[tuple[SlotKey, str]]()
-        unhealthy = (task for state in before for task in state.tasks if runs_unhealthy(task))
-        since_ns = max((task.meta.created_at_ns + 1 for task in unhealthy), default=0)
-        self._checked_since_ns = since_ns if awaits_health and not scaling else math.inf
-        self._last_start_ns = _last_start_ns(before)
-        self._leader_ahead_ns = 0
+        self._checked_since_ns = checked_since_ns
+        # Both are keyed by the name of a service.
+        self._last_start_ns = {state.name: _last_start_ns(state) for state in before}
+        self._leader_ahead_ns = Counter[str]()
         self._state_by_name: dict[str, ServiceState] = {}
         self.progress_by_name: dict[str, Convergence] = {}
         # Other services depend on the completion of these.
@@ -103,11 +97,6 @@ class DeploymentMonitor:
         self._state_by_name = {state.name: state for state in states}
         self.next_verified_ns = math.inf
         self.awaited_names = awaited_to_complete(state.view.spec for state in states)
-        # Our clock may differ from the leader's. A task that has just started shows by how much.
-        started_ns = _last_start_ns(states)
-        if started_ns > min(self._last_start_ns, now_ns + self._leader_ahead_ns):
-            self._last_start_ns, self._leader_ahead_ns = started_ns, started_ns - now_ns
-        now_ns += self._leader_ahead_ns
         self.progress_by_name = {state.name: self._judge(state, now_ns) for state in states}
 
     def check_services(self, names: Iterable[str]) -> None:
@@ -158,7 +147,7 @@ class DeploymentMonitor:
         canary = self._describe_canary_wait(state)
         criteria = replace(
             state.criteria,
-            now_ns=now_ns,
+            now_ns=self._to_leader_time(state, now_ns),
             checked_since_ns=math.inf if is_container(state.view.spec) else self._checked_since_ns,
             is_awaited=state.name in self.awaited_names,
             any_version=is_halted or bool(canary),
@@ -171,9 +160,16 @@ class DeploymentMonitor:
         if is_halted and not canary:
             warnings += describe_halted_update(state.view.service)
         if progress.health.phase is Phase.ON_TRIAL:
-            ends_ns = progress.health.trial_ends_ns - self._leader_ahead_ns
+            ends_ns = progress.health.trial_ends_ns - criteria.now_ns + now_ns
             self.next_verified_ns = min(self.next_verified_ns, ends_ns)
         return progress._replace(warnings=warnings, canary=canary)
+
+    def _to_leader_time(self, state: ServiceState, now_ns: int) -> int:
+        """Convert our clock's time. A task that has just started shows how far off it is."""
+        name, started_ns = state.name, _last_start_ns(state)
+        if started_ns > min(self._last_start_ns.get(name, 0), now_ns + self._leader_ahead_ns[name]):
+            self._last_start_ns[name], self._leader_ahead_ns[name] = started_ns, started_ns - now_ns
+        return now_ns + self._leader_ahead_ns[name]
 
     def _describe_canary_wait(self, state: ServiceState) -> str:
         """Say which canary must be promoted before the service's update continues, if any."""
@@ -275,8 +271,8 @@ class DeploymentMonitor:
         return is_old_problem or self._failures_by_slot[key] >= limit
 
 
-def _last_start_ns(states: Iterable[ServiceState]) -> int:
-    return max((v.task.running_at_ns for state in states for v in state.task_views), default=0)
+def _last_start_ns(state: ServiceState) -> int:
+    return max((view.task.running_at_ns for view in state.task_views), default=0)
 
 
 def _describe_lost_tasks(views: Iterable[api.TaskView]) -> Iterator[str]:

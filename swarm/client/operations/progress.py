@@ -19,11 +19,7 @@ from swarm.model.health import (
 )
 from swarm.model.modes import is_per_node
 from swarm.model.schedules import describe_schedule, is_scheduled
-from swarm.model.tasks import (
-    is_terminal,
-    slot_key,
-    why_ended,
-)
+from swarm.model.tasks import is_terminal, slot_key, why_ended
 from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
 from swarm.model.updates import is_rolling_back
 
@@ -122,7 +118,10 @@ def _why_hopeless(criteria: Criteria, health: ServiceHealth) -> str:
             f"See `swarmctl service logs {name}`, or run it again with "
             f"`swarmctl service update --force {name}`."
         )
-    is_placed = any(replica.state is not ReplicaState.WAITING for replica in health.replicas)
+    is_placed = any(
+        one.state is not ReplicaState.WAITING and not criteria.is_left_as_is(one.task)
+        for one in health.replicas
+    )
     if health.phase is not Phase.UNPLACED or is_placed:
         return ""
     if view.no_network:

@@ -15,9 +15,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.model.health import (
-    Criteria,
-)
+from swarm.model.health import Criteria
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.restart import has_run
 from swarm.model.stacks import short_name, stack_of

@@ -8,7 +8,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.model.health import Criteria
 from swarm.model.modes import is_per_node
 from swarm.model.schedules import acting_revision
-from swarm.model.tasks import is_desired_running
+from swarm.model.tasks import has_failed, is_desired_running
 
 
 def criteria_of(view: View, service: api.Service, now_ns: int) -> Criteria:
@@ -27,12 +27,12 @@ def criteria_of(view: View, service: api.Service, now_ns: int) -> Criteria:
 
 
 def is_global_without_tasks(view: View, service: api.Service) -> bool:
-    """Return True if only a look at all nodes can tell whether the service lacks something."""
+    """Return True if the service is global, and no node that is up gets its newest spec."""
     spec = view.spec(service.id, service.revision)
     if spec is None or not is_per_node(spec):
         return False
     desired = filter(is_desired_running, view.tasks_of_service(service.id))
-    return all(is_on_down_node(view, task) for task in desired)
+    return all(is_on_down_node(view, task) or is_left_as_is(view, task) for task in desired)
 
 
 def is_on_down_node(view: View, task: api.Task) -> bool:
@@ -40,9 +40,11 @@ def is_on_down_node(view: View, task: api.Task) -> bool:
 
 
 def is_left_as_is(view: View, task: api.Task) -> bool:
-    """Return True if a global service's task keeps its spec, as its node can't run the newest."""
+    """Return True if a global task is outdated or has failed, but its node can take no new one."""
     service = view.service(task.service_id)
-    if task.slot or service is None or task.revision == service.task_revision:
+    if task.slot or service is None:
+        return False
+    if task.revision == service.task_revision and not has_failed(task):
         return False
     node = view.node(task.node_id)
     demand = demand_of(view.spec(service.id, service.task_revision))

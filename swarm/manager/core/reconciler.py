@@ -21,10 +21,7 @@ from swarm.manager.core.orchestrator.autoscale import Autoscaler, TasksByService
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller, Stage
 from swarm.manager.core.orchestrator.drain import Drains
-from swarm.manager.core.orchestrator.eviction import (
-    Eviction,
-    find_reasons,
-)
+from swarm.manager.core.orchestrator.eviction import Eviction, find_reasons
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
 from swarm.manager.core.orchestrator.reaper import prune_releases, prune_revisions

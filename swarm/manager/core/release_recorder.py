@@ -1,12 +1,12 @@
 """Store a release's success when it is proved, so that no later failure can take it back."""
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import islice, takewhile
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
-from swarm.manager.core.store import StoreChange, StoreObject, View, precondition
+from swarm.manager.core.store import StoreChange, StoreObject, View, is_down, precondition
 from swarm.manager.core.validate.release_result import Judgement
 from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
@@ -23,6 +23,8 @@ class ReleaseRecorder(Controller):
     def __init__(self) -> None:
         self._dirty_stacks: dict[str, None] = {}
         self._trial_ends = Wakeups[str, int]()
+        # The service that kept a stack from succeeding probably still does, so it is judged first.
+        self._obstacle_by_stack: dict[str, str] = {}
         self._current: tuple[Judgement, Iterator[None]] | None = None
 
     def load_row(self, row: StoreObject, view: View, _now: float) -> None:
@@ -35,6 +37,9 @@ class ReleaseRecorder(Controller):
     def retry_row(self, row: StoreObject, view: View) -> None:
         if isinstance(row, api.Release):
             self._dirty_stacks[row.stack] = None
+        elif isinstance(row, api.Node) and is_down(row):
+            for task in view.tasks_of_node(row.id):
+                self.retry_row(task, view)
         elif isinstance(row, api.Task | api.Service):
             spec = current_spec(view, row.service_id if isinstance(row, api.Task) else row.id)
             if stack := stack_of(spec.annotations.labels):
@@ -51,6 +56,7 @@ class ReleaseRecorder(Controller):
             return
         judgement, steps = current
         with ctx.quarantine.guard(api.TABLE_RELEASE, judgement.release.id):
+            steps = takewhile(lambda _: not judgement.obstacle, steps)
             if len(list(islice(steps, _TASKS_PER_PASS))) == _TASKS_PER_PASS:
                 self._current = current
             else:
@@ -59,14 +65,17 @@ class ReleaseRecorder(Controller):
     def _begin_judgement(self, ctx: PassContext) -> tuple[Judgement, Iterator[None]] | None:
         for stack in list(islice(self._dirty_stacks, _TASKS_PER_PASS)):
             del self._dirty_stacks[stack]
+            first = self._obstacle_by_stack.pop(stack, "")
             for release in ctx.draft.base.releases_of(stack)[-1:]:
                 if not release.HasField("result"):
                     judgement = Judgement(release, ctx.now_ns)
-                    return judgement, judgement.examine_tasks(ctx.draft.base)
+                    steps = judgement.examine_tasks(ctx.draft.base, first)
+                    return judgement, steps
         return None
 
     def _record(self, ctx: PassContext, judgement: Judgement) -> None:
         release = judgement.release
+        self._obstacle_by_stack[release.stack] = judgement.obstacle
         if judgement.trial_ends_ns > judgement.now_ns:
             self._trial_ends.set(release.stack, judgement.trial_ends_ns)
         elif judgement.result.state == api.RELEASE_STATE_SUCCEEDED and (

@@ -141,6 +141,14 @@ STORIES = {
     "global service fits nowhere": Story(
         app(replicas=None, resources=TWO_NODES), "can't start", "no node", "No node", "waiting"
     ),
+    "global update fits nowhere": Story(
+        app("missing", None, resources=TWO_NODES),
+        "can't start",
+        "no node",
+        "No node",
+        "problems",
+        app(replicas=None),
+    ),
     "global service for later nodes": Story(
         app(replicas=None, placement=NOWHERE), explained="waiting"
     ),
@@ -227,6 +235,30 @@ def test_task_that_was_unhealthy_before_fails_no_release(shop):
     shop.deploy("shop", *app("sickens:20"), service("web"))
     shop.pass_time(5)
     assert shop.result().state == SUCCEEDED
+
+
+def test_one_passed_health_check_proves_no_release(shop):
+    shop.deploy("shop", *app("crashes:2"))
+    shop.report(next(iter(shop.store.tasks())), api.TASK_STATE_RUNNING, health="healthy")
+    assert not shop.wait()[0]
+    assert shop.result().state == FAILED
+
+
+@pytest.mark.parametrize("image", ["runs", "newer"])
+def test_dead_task_on_a_drained_node_fails_no_release(shop, image):
+    shop.add_node("b")
+    shop.release(*app(replicas=None, restart=NEVER))
+    shop.report(next(iter(shop.store.tasks_of_node("b"))), api.TASK_STATE_FAILED)
+    shop.set_availability("b", api.NODE_AVAILABILITY_DRAIN)
+    assert shop.release(*app(image, None, restart=NEVER), service("web")) == (True, "")
+    assert (shop.result().state, shop.problems()) == (SUCCEEDED, [])
+
+
+def test_success_is_stored_when_the_last_slow_node_dies(shop):
+    shop.add_node("b")
+    shop.silent.add("b")
+    shop.release(*app(replicas=None, update={"monitor_ns": 0}))
+    assert shop.store.releases_of("shop")[0].result.state == SUCCEEDED
 
 
 def test_large_release_is_judged_over_several_passes(shop, monkeypatch):

@@ -7,9 +7,7 @@ from datetime import UTC, datetime
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.criteria import (
-    criteria_of,
-)
+from swarm.manager.core.criteria import criteria_of, is_global_without_tasks
 from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.root_rotation import find_awaited
@@ -23,27 +21,16 @@ from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
-from swarm.model.health import (
-    Criteria,
-    Phase,
-    Replica,
-    ReplicaState,
-    judge_replica,
-    judge_service,
-)
+from swarm.model.health import Criteria, Phase, Replica, ReplicaState, judge_replica, judge_service
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.ports import is_server
 from swarm.model.roots import is_rotating
-from swarm.model.schedules import (
-    describe_failed_run,
-    describe_left_out,
-    is_idle,
-)
+from swarm.model.schedules import describe_failed_run, describe_left_out, is_idle
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import (
     is_desired_running,
-    is_healthy,
     is_terminal,
+    runs_unhealthy,
     slot_key,
     why_ended,
 )
@@ -332,14 +319,15 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     if is_scaled_to_zero(spec) or is_idle(service):
         return None
     criteria = criteria_of(view, service, now_ns)
-    if criteria.view.no_node and (problem := _examine_global(view, criteria)):
+    if is_global_without_tasks(view, service) and (problem := _examine_global(view, criteria)):
         return problem
     # Most replicas of a large service are fine, and this skips them cheaply.
+    done = api.TASK_STATE_COMPLETE if criteria.must_complete else api.TASK_STATE_SHUTDOWN
+    fine, is_advisory = (api.TASK_STATE_RUNNING, done), spec.task.container.health_is_advisory
     keys = dict.fromkeys(
         slot_key(task)
         for task in view.tasks_of_service(service.id)
-        if task.failures
-        or not (task.status.state == api.TASK_STATE_SHUTDOWN or is_healthy(task, spec))
+        if task.failures or task.status.state not in fine or (is_advisory and runs_unhealthy(task))
     )
     replicas = [judge_replica(criteria, list(view.tasks_of_slot(*key))) for key in keys]
     for replica in replicas:
@@ -368,10 +356,14 @@ def _examine_global(view: View, criteria: Criteria) -> api.Problem | None:
     """Return a problem if no node can run a global service, unless that is meant."""
     shown = criteria.view
     tasks = view.tasks_of_service(shown.service.id)
-    if lost := {view.node_name(task.node_id) for task in tasks if is_desired_running(task)}:
-        text = f"No task of this service runs without {join_names(sorted(lost))}"
-    elif is_server(shown.spec) or judge_service(criteria, tasks).phase is Phase.UNPLACED:
-        text = f"No node has a task of this service: {shown.no_node}"
+    desired = list(filter(is_desired_running, tasks))
+    if desired and all(map(criteria.is_node_down, desired)):
+        names = sorted({view.node_name(task.node_id) for task in desired})
+        text = f"No task of this service runs without {join_names(names)}"
+    elif shown.no_node and (
+        is_server(shown.spec) or judge_service(criteria, tasks).phase is Phase.UNPLACED
+    ):
+        text = f"No node can take a new task of this service: {shown.no_node}"
     else:
         return None
     return _problem(TASKS, text, SERVICE_PATIENCE_NS)

@@ -16,10 +16,7 @@ from swarm.manager.core.attention.problems import (
     problems_of_node,
     problems_of_service,
 )
-from swarm.manager.core.criteria import (
-    criteria_of,
-    is_on_down_node,
-)
+from swarm.manager.core.criteria import criteria_of, is_on_down_node
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator import rebalance
@@ -45,11 +42,7 @@ from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
 from swarm.model.autoscaling import describe_autoscaling, policy_of
 from swarm.model.conditions import conditions_of, describe_condition
-from swarm.model.health import (
-    Replica,
-    ReplicaState,
-    judge_replica,
-)
+from swarm.model.health import Replica, ReplicaState, judge_replica
 from swarm.model.modes import desired_tasks, is_per_node
 from swarm.model.schedules import describe_schedule_status, is_idle, is_scheduled
 from swarm.model.tasks import (

@@ -7,9 +7,7 @@ from dataclasses import replace
 
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
-from swarm.manager.core.criteria import (
-    criteria_of,
-)
+from swarm.manager.core.criteria import criteria_of
 from swarm.manager.core.store import View
 from swarm.model.health import (
     Criteria,
@@ -66,14 +64,16 @@ class Judgement:
     def __init__(self, release: api.Release, now_ns: int) -> None:
         self.release, self.now_ns = release, now_ns
         self.result, self.trial_ends_ns = _SUCCEEDED, 0
+        # The name of the first service that was found not to have succeeded.
+        self.obstacle = ""
 
-    def examine_tasks(self, view: View) -> Iterator[None]:
-        """Find the result. Yield after each task, so that the caller can do other work."""
+    def examine_tasks(self, view: View, first: str = "") -> Iterator[None]:
+        """Find the result, starting with the service named `first`. Yield after each task."""
         specs, released_ns = specs_of(view, self.release), self.release.meta.created_at_ns
         if specs and all(map(is_scaled_to_zero, specs.values())):
             # `compose create` proves nothing, and a rollback to its release would stop the stack.
             self.result = _STARTED_NOTHING
-        for entry in self.release.services:
+        for entry in sorted(self.release.services, key=lambda entry: entry.name != first):
             service, released = view.service(entry.service_id), specs.get(entry.name)
             if service is None or released is None or is_scaled_to_zero(released):
                 continue
@@ -88,6 +88,8 @@ class Judgement:
             health = add_up(criteria, replica_by_slot.values())
             self.trial_ends_ns = max(self.trial_ends_ns, health.trial_ends_ns)
             result = _describe_health(criteria, health, released)
+            if result != _SUCCEEDED:
+                self.obstacle = self.obstacle or entry.name
             self.result = min(self.result, result, key=lambda one: _WORST_FIRST.index(one.state))
 
 

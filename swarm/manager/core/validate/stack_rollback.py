@@ -10,18 +10,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from swarm import api
-from swarm.manager.core.criteria import (
-    criteria_of,
-)
+from swarm.manager.core.criteria import criteria_of
 from swarm.manager.core.errors import ChangedSincePlan, FailedPrecondition
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.validate import releases, service, stack
 from swarm.manager.core.validate.release_result import one_shot_names, result_of
-from swarm.model.health import (
-    Phase,
-    judge_service,
-)
+from swarm.model.health import Phase, judge_service
 from swarm.model.messages import copy_with
 from swarm.model.networks import overlay_networks_of
 from swarm.model.updates import is_paused, is_rolling_back
@@ -65,7 +60,7 @@ def rollback(
 def _find_target(view: View, request: api.RollbackStackRequest) -> api.Release:
     kept = releases.require_releases(view, request.name)
     # A deployment also writes the release before its own. The newest changes when it succeeds.
-    written = kept[-2:][0].meta.version
+    written = kept[-2].meta.version if len(kept) > 1 else 0
     if request.HasField("check_index") and written > request.check_index:
         raise ChangedSincePlan("stack", request.name, written, request.check_index)
     hint = f"Choose one from `swarmctl stack history {request.name}`, and pass it to --to."
