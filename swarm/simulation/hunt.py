@@ -13,6 +13,7 @@ from coverage import Coverage
 
 import swarm
 from swarm.simulation.runner import Setup, report_failure, run_seeds
+from swarm.simulation.scenario import draw_recipe
 from swarm.simulation.simulation import Result
 
 _CORES = [str(Path(swarm.__file__).parent / part / "core") for part in ("manager", "worker")]
@@ -36,9 +37,16 @@ def hunt(setup: Setup, seeds: range, jobs: int, minutes: int) -> int:
                     break
         _print_unreached(folder, range(seeds.start, last + 1))
     for result in failed:
-        report_failure(result, setup, with_trace=False)
+        report_failure(result, choose_setup(setup, result.seed), with_trace=False)
     print(f"{len(failed)} of the seeds {seeds.start} to {last} failed")
     return int(bool(failed))
+
+
+def choose_setup(asked: Setup, seed: int) -> Setup:
+    """Give each odd seed a random recipe, unless the user has named faults or workloads."""
+    if seed % 2 and asked.faults is None and asked.workloads is None:
+        return Setup.from_recipe(asked.mutant, draw_recipe(seed))
+    return asked
 
 
 def _new_coverage(data_file: Path) -> Coverage:
@@ -48,7 +56,7 @@ def _new_coverage(data_file: Path) -> Coverage:
 def _run_measured(setup: Setup, folder: Path, seed: int) -> Result:
     coverage = _new_coverage(folder / str(seed))
     with coverage.collect():
-        result = setup.run_seed(seed)
+        result = choose_setup(setup, seed).run_seed(seed)
     coverage.save()
     return result
 

@@ -6,7 +6,7 @@ import json
 import os
 import sys
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ import click
 
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
-from swarm.simulation.scenario import draw_scenario
+from swarm.simulation.scenario import FAULTS, draw_scenario
 from swarm.simulation.simulation import Result, simulate
 
 # The number of seeds to queue in advance for each worker process.
@@ -33,6 +33,12 @@ class Setup:
     mutant: str = ""
     faults: tuple[str, ...] | None = None
     workloads: tuple[str, ...] | None = None
+
+    @classmethod
+    def from_recipe(cls, mutant: str, recipe: Sequence[str]) -> Setup:
+        """Return the setup that has only the faults and workloads that `recipe` names."""
+        faults = tuple(name for name in recipe if name in FAULTS)
+        return cls(mutant, faults, tuple(name for name in recipe if name not in FAULTS))
 
     def run_seed(self, seed: int, sink: Callable[[str], None] | None = None) -> Result:
         with patched(MUTANTS[self.mutant] if self.mutant else ()):

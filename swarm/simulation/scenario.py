@@ -224,6 +224,14 @@ def draw_scenario(
     )
 
 
+def draw_recipe(seed: int) -> list[str]:
+    """Return one workload, and one or two other workloads or faults."""
+    rng = Streams(seed).of("recipe")
+    workload = rng.choice(list(WORKLOADS))
+    others = [name for name in FAULTS | WORKLOADS if name != workload]
+    return [workload, *rng.sample(others, rng.randint(1, 2))]
+
+
 def _draw_names(seed: int, names: Iterable[str]) -> frozenset[str]:
     """Return the names that are on in this seed. A new name doesn't change the others' seeds."""
     block, position = divmod(seed, _BLOCK)

@@ -13,6 +13,8 @@ from typing import NoReturn
 import pytest
 
 from swarm.simulation import runner
+from swarm.simulation.hunt import choose_setup
+from swarm.simulation.scenario import FAULTS, WORKLOADS
 from tests.support.simulator import run_simulator
 from tests.support.waiting import WAIT_S
 
@@ -44,6 +46,19 @@ def test_unknown_arguments_get_a_one_line_error(arguments: tuple[str, str], why:
     assert refused.stdout == ""
     assert why in refused.stderr
     assert refused.stderr.count("\n") == 1
+
+
+def test_half_of_the_hunts_seeds_get_a_short_recipe() -> None:
+    setups = [choose_setup(runner.Setup(), seed) for seed in range(2000)]
+    assert set(setups[::2]) == {runner.Setup()}
+    recipes = [{*setup.faults, *setup.workloads} for setup in setups[1::2]]
+    assert {len(recipe) for recipe in recipes} == {2, 3}
+    assert set().union(*recipes) == {*FAULTS, *WORKLOADS}
+
+
+@pytest.mark.parametrize("asked", [runner.Setup(faults=()), runner.Setup(workloads=("jobs",))])
+def test_hunt_keeps_named_faults_and_workloads(asked: runner.Setup) -> None:
+    assert choose_setup(asked, 1) == asked
 
 
 class DyingSetup(runner.Setup):
