@@ -106,10 +106,6 @@ sim-hashes: sim-venv  ## print the SHA-256 of each seed's trace, to compare two 
 	  echo "seed $$seed $$($(SIMULATION) --replay $$seed | tail -n 1)"; \
 	done
 
-.PHONY: sim-pin
-sim-pin: sim-venv  ## find a seed for each planted bug again, and write tests/support/pins.txt: [JOBS=n]
-	@$(BIN)/python -m tests.support.pins $(JOBS)
-
 .PHONY: hunt
 hunt: venv  ## try new seeds, and list the branches of the cores that none reached: [MINUTES=8] [SEED_START=S] [SEEDS=N] [JOBS=n]
 	@echo "commit $$(git describe --always --dirty --exclude '*' 2>/dev/null || echo unknown)"

@@ -9,8 +9,13 @@ from unittest.mock import patch
 import pytest
 
 from swarm import api
+from swarm.manager.core.validate import service
 from swarm.manager.core.validate.transfers import new_move
+from swarm.model.containers import new_container_spec
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
+from swarm.model.scale import Scale
+from swarm.simulation.faults import hostile
+from swarm.simulation.faults.agents import AgentFaults
 from swarm.simulation.faults.new_cluster import force_new_cluster
 from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.convergence import why_not_converged
@@ -19,15 +24,23 @@ from swarm.simulation.patching import patched
 from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
-from swarm.simulation.workloads import transfers
+from swarm.simulation.workloads import notices, transfers
 from swarm.simulation.workloads.client import Client
+from swarm.simulation.workloads.standalone import ContainerUser
 from swarm.simulation.world import volume_steps
 from swarm.simulation.world.containers import BROKEN_IMAGE
-from swarm.simulation.world.control import Steps
-from swarm.simulation.world.loop import spawn
-from swarm.simulation.world.machine import ADDRESSES
-from tests.support.pins import read_pins
-from tests.support.planted_bugs import BUGS, CONVERGES, LARGE, MOVED, OVERLAP, PAUSED
+from swarm.simulation.world.control import Change, Steps
+from swarm.simulation.world.loop import Wait, spawn
+from swarm.simulation.world.machine import ADDRESSES, Machine
+from tests.support.planted_bugs import (
+    BUGS,
+    CONVERGES,
+    MOVED,
+    OVERLAP,
+    PAUSED,
+    SAME_ANSWER,
+    STARTED_ONCE,
+)
 
 SECOND_NS = 1_000_000_000
 
@@ -45,6 +58,16 @@ def new_spec(replicas: int) -> api.ServiceSpec:
             "failure_action": api.UPDATE_FAILURE_ACTION_CONTINUE,
         },
     )
+
+
+def new_spec_on(machine: Machine) -> api.ServiceSpec:
+    spec = new_spec(replicas=1)
+    spec.task.placement.constraints.append(f"node.id=={machine.name}")
+    return spec
+
+
+def first_worker(cluster: CheckedCluster) -> Machine:
+    return next(machine for machine in cluster.machines.values() if machine.manager is None)
 
 
 def update(user: Client, change: Callable[[api.ServiceSpec], object]) -> Steps:
@@ -102,8 +125,7 @@ def scale_a_paused_update(cluster: CheckedCluster, user: Client) -> Steps:
 
 def recover_after_a_promotion(cluster: CheckedCluster, user: Client) -> Steps:
     """Force a new cluster from a log that has membership changes after its snapshot."""
-    worker = next(name for name, machine in cluster.machines.items() if machine.manager is None)
-    yield from user.change_role(worker, manager=True)
+    yield from user.change_role(first_worker(cluster).name, manager=True)
     yield 2.0
     yield from force_new_cluster(cluster, cluster.streams.of("recovery"))
 
@@ -125,7 +147,7 @@ def start_task_while_disks_are_full(cluster: CheckedCluster, user: Client) -> St
 
 def forge_huge_description(cluster: CheckedCluster, user: Client) -> Steps:
     """Let a worker send one description that is too large for a log entry."""
-    worker = next(machine for machine in cluster.machines.values() if machine.manager is None)
+    worker = first_worker(cluster)
     description = worker.full_description()
     count = 3 * NODE_DESCRIPTION_BYTES_MAX // 4_000
     description.engine.labels.update({str(number): "x" * 4_000 for number in range(count)})
@@ -159,6 +181,103 @@ def move_while_copies_fail(cluster: CheckedCluster, user: Client) -> Steps:
         yield 5.0
 
 
+def remove_service_while_cut_off(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let a worker miss a service's removal, and return after the managers have forgotten it."""
+    spec = new_spec(replicas=0)
+    spec.endpoint.ports.add(target_port=80)
+    yield from user.create_service(spec)
+    yield 1.0
+    for name in cluster.manager_names():
+        cluster.network.cut_link(name, first_worker(cluster).name)
+    yield from user.remove_named("web")
+    yield 1.0
+    # Managers forget old deletions only when they apply another entry.
+    yield from user.create_service(new_spec(replicas=0))
+    cluster.network.heal_links()
+    yield from await_convergence(cluster)
+
+
+def kill_container_that_restarts(cluster: CheckedCluster, user: Client) -> Steps:
+    """Send the stop signal to a container whose restart policy is "always"."""
+    spec = new_container_spec()
+    spec.annotations.name, spec.unstarted = "app", True
+    spec.task.container.image = "image:0"
+    spec.task.restart.condition = api.RESTART_CONDITION_ANY
+    yield from user.create_service(spec)
+    owner = ContainerUser(cluster)
+    cluster.checks_at_rest.append(owner.find_problem)
+    for verb in ("start", "SIGTERM"):
+        yield from owner.send_request("app", verb, timeout_s=5.0)
+        yield 4.0
+    yield from await_convergence(cluster)
+
+
+def repeat_refused_request(cluster: CheckedCluster, user: Client) -> Steps:
+    """Ask for a name that is taken, and send the same request again when the name is free."""
+    spec = new_spec(replicas=0)
+    yield from user.create_service(spec)
+    request = Change("twice", lambda view, ids, _: service.create(view, spec, ids, user.name))
+    first = yield from user._caller.write(request)
+    yield from user.remove_named("web")
+    again = yield from user._caller.write(request)
+    cluster.invariants.refusals.check_repeat("twice", first, again)
+
+
+def lose_node_while_receiver_fails(cluster: CheckedCluster, user: Client) -> Steps:
+    """Cause a problem that lasts, and lose the first notices about it."""
+    receiver = notices.Receiver(cluster)
+    spawn(cluster.loop, receiver.run())
+    first_worker(cluster).power_off()
+    with patch.object(receiver, "_receive", return_value="no answer") as receive:
+        while not receive.called:
+            yield 0.1
+    yield 5.0
+    if problem := receiver.find_fault(cluster.leader()):
+        raise Violation(CONVERGES, problem)
+
+
+def return_to_a_stranded_task(cluster: CheckedCluster, user: Client) -> Steps:
+    """Take down the only node that suits a task, and bring it back with the task still running."""
+    worker = first_worker(cluster)
+    yield from user.create_service(new_spec_on(worker))
+    yield 2.0
+    yield from AgentFaults(cluster)._go_down(worker)
+    worker.start_agent()
+    yield from await_convergence(cluster)
+
+
+def lose_container_after_its_start(cluster: CheckedCluster, user: Client) -> Steps:
+    """Crash an agent before it learns that a container has started, and remove that container."""
+    worker = first_worker(cluster)
+    yield from user.create_service(new_spec_on(worker))
+    while not worker.containers.by_task:
+        yield 0.001
+    # The managers must not hear of the start, or they would remind the agent of it.
+    for name in cluster.manager_names():
+        cluster.network.cut_link(worker.name, name)
+    yield Wait(worker.containers.next_start())
+    worker.agent.crash()
+    worker.containers.remove(*worker.containers.running_ids())
+    cluster.network.heal_links()
+    worker.start_agent()
+
+
+def place_tasks_on_the_only_fitting_node(cluster: CheckedCluster, user: Client) -> Steps:
+    """Add two replicas one by one, so that the scheduler starts to search at different nodes."""
+    yield from user.create_service(new_spec_on(first_worker(cluster)))
+    yield from await_convergence(cluster)
+    yield from user.scale_named("web", 2)
+    yield from await_convergence(cluster)
+
+
+def fail_with_endless_restart_delay(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let a task fail whose restart delay is the largest that a message can hold."""
+    spec = new_spec(replicas=1)
+    spec.task.container.image = BROKEN_IMAGE
+    spec.task.restart.delay_ns = 2**63 - 1
+    yield from user.create_service(hostile.accepted(spec))
+
+
 # Maps each planted bug to its script and the invariant that it must violate.
 SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
@@ -168,12 +287,23 @@ SCRIPTS: dict[str, tuple[Script, str]] = {
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
     "shared-port-mixed": (publish_port_on_two_addresses, CONVERGES),
     "failed-step-ignored": (move_while_copies_fail, MOVED),
+    "deletion-lost-on-resume": (remove_service_while_cut_off, CONVERGES),
+    "killed-container-restarts": (kill_container_that_restarts, CONVERGES),
+    "refusal-not-remembered": (repeat_refused_request, SAME_ANSWER),
+    "refusal-tried-again": (repeat_refused_request, SAME_ANSWER),
+    "notice-marked-unsent": (lose_node_while_receiver_fails, CONVERGES),
+    "returned-task-replaced": (return_to_a_stranded_task, "a node that returns keeps its tasks"),
+    "missing-started-again": (lose_container_after_its_start, STARTED_ONCE),
+    "start-not-saved": (lose_container_after_its_start, STARTED_ONCE),
+    "times-overflow": (fail_with_endless_restart_delay, "decisions do not fail"),
+    "walk-gives-up": (place_tasks_on_the_only_fitting_node, CONVERGES),
 }
 
 
 def run_script(script: Script) -> None:
     # The workload "networks" gives each node a router.
     scenario = Scenario(seed=0, workloads=frozenset({"networks"}), task_history_limit=1)
+    scenario.scale = Scale(deletions_kept_s=0.5, scored_nodes=1)
     cluster = CheckedCluster(scenario, Trace())
     cluster.start_machines()
     cluster.loop.run_until(3.0)
@@ -182,9 +312,8 @@ def run_script(script: Script) -> None:
     assert running.done.is_set
 
 
-def test_every_planted_bug_has_a_seed_or_a_script() -> None:
+def test_every_planted_bug_is_searched_or_scripted() -> None:
     assert sorted([*BUGS, *SCRIPTS]) == sorted(MUTANTS)
-    assert read_pins().keys() == BUGS.keys(), "Run `make sim-pin`."
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -196,5 +325,5 @@ def test_script_fails_only_with_its_planted_bug(name: str) -> None:
     assert raised.value.invariant == invariant
 
 
-def test_bugs_need_only_known_faults_and_workloads() -> None:
-    assert {name for bug in BUGS.values() for name in bug.needs} <= {*FAULTS, *WORKLOADS, LARGE}
+def test_recipes_name_only_known_faults_and_workloads() -> None:
+    assert {name for bug in BUGS.values() for name in bug.recipe} <= {*FAULTS, *WORKLOADS}

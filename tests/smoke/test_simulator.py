@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.simulator import SMOKE_BUGS, SMOKE_SEEDS, check_bug_is_found, check_seed_passes
+from tests.support.simulator import SMOKE_BUGS, SMOKE_SEEDS, check_seed_passes, find_bug
 
 
 @pytest.mark.parametrize("seed", SMOKE_SEEDS)
@@ -11,5 +11,5 @@ def test_seed_passes(seed: int) -> None:
 
 
 @pytest.mark.parametrize("name", SMOKE_BUGS)
-def test_pinned_seed_finds_planted_bug(name: str) -> None:
-    check_bug_is_found(name)
+def test_planted_bug_is_found(name: str) -> None:
+    find_bug(name)

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import sys
 
 from swarm.simulation.runner import Setup
-from tests.support.pins import read_pins
 from tests.support.planted_bugs import BUGS
 
 # Each block of ten seeds switches on every fault and workload.
 SMOKE_SEEDS = range(10)
 GATE_SEEDS = range(10, 20)
 EXTENDED_SEEDS = range(20, 40)
-# These bugs come from different parts of the code. tests/extended/mutants has all the others.
+# These bugs come from different parts of the code. tests/extended/mutants has all bugs.
 SMOKE_BUGS = (
     "ack-before-fsync",
     "stale-reads",
@@ -27,22 +27,29 @@ SMOKE_BUGS = (
     "host-access-ignored",
     "start-before-router",
 )
+# A recipe should need at most 10 seeds. The others allow for changes that shift what a seed does.
+_SEARCHED_SEEDS = range(30)
+_DRAWN = Setup()
 
 
-def check_seed_passes(seed: int) -> None:
-    result = Setup().run_seed(seed)
+@functools.cache  # Many planted bugs share a recipe and a seed.
+def check_seed_passes(seed: int, setup: Setup = _DRAWN) -> None:
+    result = setup.run_seed(seed)
     assert not result.failed, (
-        f"{result.invariant}: {result.detail}. Replay it: {Setup().replay_command(seed)}"
+        f"{result.invariant}: {result.detail}. Replay it: {setup.replay_command(seed)}"
     )
 
 
-def check_bug_is_found(name: str) -> None:
-    seed = read_pins().get(name)
-    assert seed is not None, f"{name} has no pinned seed. Run `make sim-pin`."
-    result = Setup(name).run_seed(seed)
-    assert result.invariant in BUGS[name].invariants, (
-        f"Seed {seed} no longer finds {name}, probably because a change has shifted the "
-        f"simulator's draws. Run `make sim-pin`. The seed violates: {result.invariant or 'nothing'}"
+def find_bug(name: str) -> tuple[int, Setup]:
+    """Return the first seed that finds the planted bug, and its setup. Fail if there is none."""
+    bug = BUGS[name]
+    setup = Setup.from_recipe(name, bug.recipe) if bug.recipe else Setup(name)
+    for seed in _SEARCHED_SEEDS:
+        if setup.run_seed(seed).invariant in bug.invariants:
+            return seed, setup
+    raise AssertionError(
+        f"None of {len(_SEARCHED_SEEDS)} seeds finds {name}. If its patch and its invariant still "
+        f"work, it needs a better recipe. Replay the first seed: {setup.replay_command(0)}"
     )
 
 

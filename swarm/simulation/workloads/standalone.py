@@ -39,16 +39,18 @@ class ContainerUser:
             name = rng.choice(_CONTAINERS)
             known = self._cluster.invariants.mirror.services.values()
             verb = rng.choice(_VERBS) if any(row.name == name for row in known) else "create"
-            request_id = f"{_NAME}.{len(self._asked)}"
-            self._asked[request_id] = (name, verb)
             # A client that is killed doesn't wait for the answer, and never tries again.
-            timeout_s = rng.choice((0.001, 5.0))
-            self._cluster.note(_NAME, "client", verb, name, request_id)
-            build = self._draw_creation(name) if verb == "create" else self._draw_change(name, verb)
-            caller = control.Caller(self._cluster, _NAME, rng, timeout_s)
-            self.busy_until = loop.now + timeout_s + control.DEADLINE_S
-            yield from caller.write(control.Change(request_id, build))
+            yield from self.send_request(name, verb, timeout_s=rng.choice((0.001, 5.0)))
             yield rng.expovariate(3.0)
+
+    def send_request(self, name: str, verb: str, timeout_s: float) -> control.Steps:
+        request_id = f"{_NAME}.{len(self._asked)}"
+        self._asked[request_id] = (name, verb)
+        self._cluster.note(_NAME, "client", verb, name, request_id)
+        build = self._draw_creation(name) if verb == "create" else self._draw_change(name, verb)
+        caller = control.Caller(self._cluster, _NAME, self._rng, timeout_s)
+        self.busy_until = self._cluster.loop.now + timeout_s + control.DEADLINE_S
+        yield from caller.write(control.Change(request_id, build))
 
     def _draw_creation(self, name: str) -> control.Build:
         rng, spec = self._rng, new_container_spec()

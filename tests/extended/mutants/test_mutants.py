@@ -3,37 +3,25 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 
 import pytest
 
+from swarm.simulation.hunt import choose_setup
 from swarm.simulation.runner import Setup
-from swarm.simulation.scenario import draw_scenario
-from tests.support.pins import find_seed, read_pins
 from tests.support.planted_bugs import BUGS
-from tests.support.simulator import SMOKE_BUGS, check_bug_is_found, run_simulator
+from tests.support.simulator import check_seed_passes, find_bug, run_simulator
 
 
-@pytest.mark.parametrize("name", [name for name in BUGS if name not in SMOKE_BUGS])
-def test_pinned_seed_finds_planted_bug(name: str) -> None:
-    check_bug_is_found(name)
-
-
-def test_planted_bug_is_gone_after_its_run() -> None:
-    seed = read_pins()["double-slot"]
-    assert Setup("double-slot").run_seed(seed).failed
-    assert not Setup().run_seed(seed).failed
-
-
-def test_search_replaces_a_pin_that_finds_nothing() -> None:
-    name = "fsync-retried"
-    useless = next(seed for seed in range(200) if "failed_sync" not in draw_scenario(seed).faults)
-    seed = find_seed(name, useless)
-    assert seed is not None
-    assert Setup(name).run_seed(seed).failed
+# In this order, bugs with the same recipe get the same process, and share the run without a bug.
+@pytest.mark.parametrize("name", sorted(BUGS, key=lambda name: BUGS[name].recipe))
+def test_seed_fails_only_with_its_planted_bug(name: str) -> None:
+    seed, setup = find_bug(name)
+    check_seed_passes(seed, replace(setup, mutant=""))
 
 
 def test_failed_seed_is_listed_with_a_replay_command() -> None:
-    seed = read_pins()["stale-reads"]
+    seed, _ = find_bug("stale-reads")
     failed = run_simulator("--mutant", "stale-reads", "--seeds", "1", "--first", str(seed))
     assert failed.returncode == 1
     assert json.loads(failed.stdout.splitlines()[-1])["failed_seeds"] == [seed]
@@ -42,10 +30,11 @@ def test_failed_seed_is_listed_with_a_replay_command() -> None:
 
 
 def test_hunt_reports_failed_seed_and_unreached_branches() -> None:
-    seed = read_pins()["double-slot"]
+    setup_by_seed = {seed: choose_setup(Setup("double-slot"), seed) for seed in range(1, 30, 2)}
+    seed = next(seed for seed, setup in setup_by_seed.items() if setup.run_seed(seed).failed)
     arguments = ("--mutant", "double-slot", "--seeds", "1", "--first", str(seed))
     failed = run_simulator("--hunt", "8", *arguments)
     assert failed.returncode == 1, failed.stderr
-    assert f"make sim-replay SEED={seed} MUTANT=double-slot\n" in failed.stdout
+    assert f"{setup_by_seed[seed].replay_command(seed)}\n" in failed.stdout
     assert "swarm/manager/core/recovery.py new_cluster never called\n" in failed.stdout
     assert "the seeds reached " in failed.stdout
