@@ -33,7 +33,7 @@ class Startup:
     Updates, and jobs that other services wait for, are judged by `DeploymentMonitor`, as in `stack
     deploy`. This class adds the rules of Docker Compose. A new container counts as started even if
     it exits right away, and the first container that can't be created is an error. With `must_run`,
-    health checks must pass, and any failed or unhealthy task is an error.
+    tasks must pass their health checks and trials, and any failed or unhealthy task is an error.
 
     `before` holds the state of the project's services before the command changed anything.
     `DeploymentMonitor` describes `scaling`.
@@ -54,7 +54,7 @@ class Startup:
         self._monitor = DeploymentMonitor(
             before,
             revisions,
-            verify_s=0,
+            verify_s=math.inf if must_run else 0,
             scaling=scaling,
             checked_since_ns=0 if must_run else math.inf,
         )
@@ -69,7 +69,8 @@ class Startup:
         began = time.monotonic()
         dependencies = get_dependencies(client, get_existing(client, names))
         followed = [*names, *(view.service.name for view in dependencies)]
-        with closing(follow_states(client, followed)) as changes, quote_log(client):
+        changes = follow_states(client, followed, lambda: self._monitor.trial_left_s)
+        with closing(changes), quote_log(client):
             for states in changes:
                 if removed := set(names) - {state.name for state in states} - self._started:
                     raise CliError(f"Service {min(removed)} was removed.")

@@ -101,8 +101,7 @@ def wait_for_services(
     )
 
     def wake_in_s() -> float:
-        verified_in_s = (monitor.next_verified_ns - time.time_ns()) / NS_PER_SECOND
-        return min(verified_in_s, deadline - time.monotonic())
+        return min(monitor.trial_left_s, deadline - time.monotonic())
 
     service_ids = [state.view.service.id for state in before]
     with closing(follow_states(client, service_ids, wake_in_s)) as changes, quote_log(client):

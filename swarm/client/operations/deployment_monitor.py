@@ -89,13 +89,13 @@ class DeploymentMonitor:
         self.progress_by_name: dict[str, Convergence] = {}
         # Other services depend on the completion of these.
         self.awaited_names: set[str] = set()
-        # The time at which the next task will have stayed up long enough.
-        self.next_verified_ns = math.inf
+        # The next service's trial ends this many seconds after the latest reading.
+        self.trial_left_s = math.inf
 
     def ingest_states(self, states: Sequence[ServiceState], now_ns: int) -> None:
         """Update `progress_by_name` from a new reading. `now_ns` is the client's Unix time."""
         self._state_by_name = {state.name: state for state in states}
-        self.next_verified_ns = math.inf
+        self.trial_left_s = math.inf
         self.awaited_names = awaited_to_complete(state.view.spec for state in states)
         self.progress_by_name = {state.name: self._judge(state, now_ns) for state in states}
 
@@ -160,8 +160,8 @@ class DeploymentMonitor:
         if is_halted and not canary:
             warnings += describe_halted_update(state.view.service)
         if progress.health.phase is Phase.ON_TRIAL:
-            ends_ns = progress.health.trial_ends_ns - criteria.now_ns + now_ns
-            self.next_verified_ns = min(self.next_verified_ns, ends_ns)
+            left_s = (progress.health.trial_ends_ns - criteria.now_ns) / NS_PER_SECOND
+            self.trial_left_s = min(self.trial_left_s, left_s)
         return progress._replace(warnings=warnings, canary=canary)
 
     def _to_leader_time(self, state: ServiceState, now_ns: int) -> int:

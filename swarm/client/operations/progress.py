@@ -188,7 +188,7 @@ def _describe_wait(criteria: Criteria, health: ServiceHealth, tasks: Iterable[ap
 
 def _describe_restart(replica: Replica) -> str:
     """Say why a replica is being restarted, or return "" if it isn't."""
-    if replica.failure is None or replica.state is not ReplicaState.FAILING:
+    if replica.failure is None or not replica.is_broken:
         return ""
     return replica.failure.status.err or f"{why_ended(replica.failure.status)}, so it is restarted"
 

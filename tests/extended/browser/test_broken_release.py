@@ -51,3 +51,12 @@ def test_rollback_skips_release_whose_worker_exits(page, cluster, tmp_path):
     assert results() == ["succeeded", "failed", "failed", "succeeded"]
     expect(releases).to_contain_text("Release 4 succeeded a rollback to release 1")
     assert "shop_" not in cluster.do("explain", "cluster")
+
+
+def test_compose_up_wait_fails_if_a_task_ends_on_trial(cluster, tmp_path):
+    file = tmp_path / "compose.yaml"
+    file.write_text("services: {web: {image: swarm/demo, command: sh -c 'sleep 2; exit 3'}}")
+    done = cluster.run("compose", "-p", "blog", "-f", str(file), "up", "--wait")
+    assert done.returncode == 1
+    assert "container web-1 exited (3)" in done.stderr
+    assert "failed: blog_web failed" in cluster.do("stack", "history", "blog")

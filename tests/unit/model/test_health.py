@@ -9,7 +9,6 @@ from swarm import api
 from swarm.client.operations.deployment_monitor import DeploymentError, DeploymentMonitor
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.validate import releases, stack_rollback
-from swarm.model.stacks import COMPOSE_LABEL
 from tests.support.programs_cluster import NEVER, ProgramsCluster, service
 from tests.support.small_cluster import CPU, SECOND
 
@@ -216,17 +215,6 @@ def test_release_that_is_replaced_on_trial_is_no_target(shop):
     assert shop.result().reason == "app hasn't run long enough"
     shop.release(service("web", "missing"))
     assert shop.rollback_target() == 1
-
-
-def test_release_of_compose_up_is_good_until_it_fails(shop):
-    (spec,) = app("crashes:3")
-    spec.annotations.labels[COMPOSE_LABEL] = "true"
-    shop.deploy("shop", spec)
-    assert shop.result().state == SUCCEEDED
-    shop.pass_time(3)
-    for _ in range(20):
-        assert shop.result().state != SUCCEEDED
-        shop.pass_time(1)
 
 
 def test_task_that_was_unhealthy_before_fails_no_release(shop):

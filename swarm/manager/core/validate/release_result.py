@@ -22,10 +22,12 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_scaled_to_zero
 from swarm.model.schedules import is_scheduled
 from swarm.model.settings import has_schedule
-from swarm.model.stacks import COMPOSE_LABEL
-from swarm.model.tasks import SlotKey, slot_key
+from swarm.model.tasks import SlotKey, slot_key, why_ended
+from swarm.model.units import blank_unprintable, ellipsis
 from swarm.model.updates import awaited_to_complete, has_canary
 
+# The reason is shown in a column of `stack history`.
+_ERROR_WIDTH_MAX = 60
 _SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
 _STARTED_NOTHING = api.ReleaseResult(
     state=api.RELEASE_STATE_UNFINISHED, reason="it started nothing"
@@ -137,14 +139,12 @@ def _describe_health(
     if phase in _FAILURE_BY_PHASE:
         return _failed(_FAILURE_BY_PHASE[phase].format(name))
     if broken := next((replica for replica in health.replicas if replica.is_broken), None):
-        is_unhealthy = broken.state is ReplicaState.UNHEALTHY
-        return _failed(f"{name} {'is unhealthy' if is_unhealthy else 'failed'}")
+        if broken.state is ReplicaState.UNHEALTHY:
+            return _failed(f"{name} is unhealthy")
+        why = blank_unprintable(why_ended((broken.failure or broken.task).status))
+        return _failed(f"{name} failed ({ellipsis(why, _ERROR_WIDTH_MAX)})")
     if has_canary(service) and not service.held:
         return _in_progress(f"the canary of {name} isn't promoted")
-    # `compose up` doesn't wait for a first trial, so its release is good until a task fails.
-    is_first_trial = phase is Phase.ON_TRIAL and not any(r.streak.failures for r in health.replicas)
-    if is_first_trial and COMPOSE_LABEL in released.annotations.labels:
-        return _SUCCEEDED
     starting = "{} hasn't completed" if criteria.must_complete else "{} isn't ready"
     return _in_progress(_PROGRESS_BY_PHASE.get(phase, starting).format(name))
 
