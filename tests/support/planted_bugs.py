@@ -173,6 +173,7 @@ BUGS = {
     "network-changes-unsent": Bug(*FORWARDED, recipe="networks"),
     "node-number-reused": Bug("a node's number isn't reused soon", recipe="visiting_node"),
     "old-migration-counts": Bug(MIGRATED, recipe="releases"),
+    "failing-release-succeeds": Bug("a broken release never succeeds", recipe="releases"),
     "old-session-marks-down": Bug("a connected node isn't marked as down", recipe="drop"),
     "one-stops-all": Bug(*STUCK, recipe="poisoned_services updates"),
     "only-first-release-waits": Bug(MIGRATED, recipe="releases"),

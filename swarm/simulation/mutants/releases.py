@@ -9,6 +9,7 @@ from swarm import api
 from swarm.manager.core.allocator import revision
 from swarm.manager.core.orchestrator import depends_on
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.model import health
 from swarm.model.tasks import SlotKey
 from swarm.simulation.patching import Real, mutant, stub
 
@@ -31,3 +32,6 @@ stub("scaling-resumes", revision._stays_paused, returns=False)
 
 # This planted bug takes the previous release's migration for the current one.
 stub("old-migration-counts", depends_on.is_of_latest_run, returns=True)
+
+# This planted bug takes a replica that keeps failing for one that has done its work.
+stub("failing-release-succeeds", health._is_complete, returns=True)
