@@ -50,3 +50,11 @@ def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:
         if not config.HasField("monitor_ns"):
             config.monitor_ns = UPDATE_MONITOR_NS
     return full
+
+
+def stop_grace_s(spec: api.ServiceSpec) -> float:
+    """Return the number of seconds between the stop signal and SIGKILL."""
+    container = spec.task.container
+    if container.HasField("stop_grace_period_ns"):
+        return container.stop_grace_period_ns / NS_PER_SECOND
+    return STOP_GRACE_PERIOD_NS / NS_PER_SECOND

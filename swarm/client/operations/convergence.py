@@ -28,7 +28,6 @@ from swarm.client.operations.service_states import (
 from swarm.model import defaults
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import is_terminal, task_name
-from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_rolling_back
 
 # A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
@@ -199,7 +198,8 @@ def wait_for_removal(client: Client, service_ids: Sequence[str]) -> None:
             left = [view for view in views if not view.node_down]
             if not left:
                 break
-            if time.monotonic() - started >= _TASKS_GONE_S + max(map(_grace_s, left)):
+            grace_s = max(defaults.stop_grace_s(view.spec) for view in left)
+            if time.monotonic() - started >= _TASKS_GONE_S + grace_s:
                 names = ", ".join(sorted({view.task.service_name for view in left}))
                 raise SwarmError(
                     f"Timed out waiting for the containers of {names} to stop. Their nodes keep "
@@ -213,10 +213,3 @@ def check_stopped(views: Sequence[api.TaskView]) -> None:
     """Raise SwarmError if one of the tasks may still run, because its node is down."""
     if lost := [view.task for view in views if view.node_down and not is_terminal(view.task)]:
         raise SwarmError("\n".join(map(describe_lost_task, lost)))
-
-
-def _grace_s(view: api.TaskView) -> float:
-    container = view.spec.task.container
-    is_set = container.HasField("stop_grace_period_ns")
-    grace_ns = container.stop_grace_period_ns if is_set else defaults.STOP_GRACE_PERIOD_NS
-    return grace_ns / NS_PER_SECOND

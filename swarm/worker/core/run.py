@@ -7,14 +7,16 @@ from dataclasses import dataclass
 from typing import Literal
 
 from swarm import api
-from swarm.model import container_values, defaults
+from swarm.model import container_values
 from swarm.model.containers import (
     compose_container_name,
     container_id_of_task,
     is_container,
     swarm_labels,
 )
+from swarm.model.defaults import stop_grace_s
 from swarm.model.host_access import missing_access, needed_access
+from swarm.model.modes import is_job
 from swarm.model.networks import (
     LOCALHOST,
     ingress_ports,
@@ -24,6 +26,7 @@ from swarm.model.networks import (
 from swarm.model.placeholders import Values, expand_container, placeholder_values
 from swarm.model.reference import is_demo
 from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.tasks import container_name_of
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.runtime.port import (
@@ -61,20 +64,6 @@ class NodeFacts:
     # This says how the node connects its tasks if it has no router.
     fallback: api.NetworkFallback.ValueType = api.NETWORK_FALLBACK_SKIP_DEFAULT
     runtime: str = ""
-
-
-def task_name(task: api.Task) -> str:
-    """Return the name that Docker Swarm gives to a task and its container."""
-    slot = str(task.slot) if task.slot else task.node_id
-    return f"{task.service_name}.{slot}.{task.id}"
-
-
-def stop_grace_s(spec: api.ServiceSpec) -> float:
-    """Return the number of seconds between the stop signal and SIGKILL."""
-    container = spec.task.container
-    if container.HasField("stop_grace_period_ns"):
-        return container.stop_grace_period_ns / 1e9
-    return defaults.STOP_GRACE_PERIOD_NS / 1e9
 
 
 def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None, str]]:
@@ -149,7 +138,7 @@ def task_run(
         _use_router_dns(container.dns)
     return TaskRun(
         task_id=task.id,
-        name=task_name(task),
+        name=container_name_of(task),
         container=container,
         container_id=container_id_of_task(task, spec),
         keeps_files=is_container(spec),
@@ -158,7 +147,7 @@ def task_run(
         files=files,
         ports=tuple(dict.fromkeys(port for port, _, _ in published_ports(spec))),
         registry_auth=dependencies.logins.get(task.service_id, ""),
-        slot=None if _is_job(spec) else task.slot,
+        slot=None if is_job(spec) else task.slot,
         required_volumes=tuple(volume.name for volume in task.volumes if volume.must_exist),
         networks=networks,
         engine_networks=_engine_networks(task, spec, node),
@@ -179,10 +168,6 @@ def _engine_networks(
         names += [*(f"tasks.{name}" for name in names), compose_container_name(spec, task.slot)]
         network.aliases[:] = dict.fromkeys(filter(None, names))
     return networks
-
-
-def _is_job(spec: api.ServiceSpec) -> bool:
-    return spec.HasField("replicated_job") or spec.HasField("global_job")
 
 
 def _expand_templates(container: api.ContainerSpec, values: Values) -> None:

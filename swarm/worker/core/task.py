@@ -36,7 +36,6 @@ from swarm.worker.core.run import (
     NodeFacts,
     protocol_number,
     published_ports,
-    stop_grace_s,
     task_run,
     why_forbidden,
 )
@@ -622,11 +621,7 @@ class TaskStateMachine:
         return 0.0 if self._fault else min(self._grace_s() / 2, self._times.drain_max_s)
 
     def _grace_s(self) -> float:
-        return (
-            stop_grace_s(self.spec)
-            if self.spec is not None
-            else defaults.STOP_GRACE_PERIOD_NS / 1e9
-        )
+        return defaults.stop_grace_s(self.spec or api.ServiceSpec())
 
     def _grace_left_s(self, now: float) -> float:
         grace = self._grace_s()

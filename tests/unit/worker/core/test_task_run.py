@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
+from swarm.model.defaults import stop_grace_s
+from swarm.model.tasks import container_name_of
 from swarm.worker.core.run import (
     NodeFacts,
     published_ports,
-    stop_grace_s,
-    task_name,
     task_run,
 )
 from swarm.worker.runtime.port import Port, RuntimeRefused
@@ -36,8 +36,8 @@ def test_task_receives_its_generic_resources():
 
 
 def test_a_task_is_named_as_docker_names_it():
-    assert task_name(a_task()) == "web.2.t1"
-    assert task_name(a_task(slot=0)) == "web.node1.t1"
+    assert container_name_of(a_task()) == "web.2.t1"
+    assert container_name_of(a_task(slot=0)) == "web.node1.t1"
 
 
 def test_unset_init_is_left_to_the_engine():
