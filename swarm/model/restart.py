@@ -9,7 +9,14 @@ from swarm import api
 from swarm.model import defaults
 from swarm.model.modes import is_job, replicas_of
 from swarm.model.schedules import is_scheduled
-from swarm.model.tasks import SlotKey, has_failed, is_excused, is_terminal, slot_key
+from swarm.model.tasks import (
+    SlotKey,
+    has_ended_by_itself,
+    has_failed,
+    is_excused,
+    is_terminal,
+    slot_key,
+)
 from swarm.model.units import NS_PER_SECOND
 
 _START_NS = NS_PER_SECOND  # Scheduling and starting a task takes about this long.
@@ -34,11 +41,7 @@ def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:
     The policy applies only to tasks that completed, failed or were rejected. The restart window is
     measured back from when the task ended, so the result doesn't depend on the current time.
     """
-    if is_excused(task) or task.status.state not in (
-        api.TASK_STATE_COMPLETE,
-        api.TASK_STATE_FAILED,
-        api.TASK_STATE_REJECTED,
-    ):
+    if is_excused(task) or not has_ended_by_itself(task):
         return True
     if policy.condition == api.RESTART_CONDITION_NONE:
         return False

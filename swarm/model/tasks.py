@@ -50,6 +50,11 @@ def has_failed(task: api.Task) -> bool:
     return task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 
 
+def has_ended_by_itself(task: api.Task) -> bool:
+    """Return True if the task has completed or failed, or was rejected."""
+    return task.status.state == api.TASK_STATE_COMPLETE or has_failed(task)
+
+
 def why_ended(status: api.TaskStatus) -> str:
     """Say how a task has ended by itself, on one line and without a full stop."""
     if status.state == api.TASK_STATE_COMPLETE:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from swarm import api
 from swarm.model.containers import has_started
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_failed, has_process
+from swarm.model.tasks import has_ended_by_itself, has_process
 
 UPDATING_MESSAGE = "update in progress"
 
@@ -92,7 +92,7 @@ def last_of_update(service: api.Service, tasks: Iterable[api.Task]) -> api.Task 
         and task.meta.created_at_ns >= service.update.started_at_ns
         and (task.revision != service.task_revision) == is_undone
     ]
-    ended = [t for t in updated if has_failed(t) or t.status.state == api.TASK_STATE_COMPLETE]
+    ended = [task for task in updated if has_ended_by_itself(task)]
     return next(reversed(ended or updated), None)
 
 

@@ -32,7 +32,6 @@ import math
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
@@ -44,6 +43,7 @@ from swarm.manager.core.orchestrator.eviction import (
 )
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
+from swarm.manager.core.scheduler.explain import address_shortage
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import is_down
 from swarm.model import restart
@@ -289,19 +289,9 @@ def _awaits_successor(ctx: PassContext, old: api.Task, current: api.Task) -> boo
     if current.revision != ctx.target_revision(slot_key(old)):
         return True
     if never_assigned(current):
-        return not _lacks_address(ctx, current)
+        return not address_shortage(ctx.draft, ctx.scheduler.nodes, current)
     is_prepared = current.status.state == api.TASK_STATE_READY and may_stay(ctx, current)
     return not is_prepared or _is_delayed(ctx, current)
-
-
-def _lacks_address(ctx: PassContext, task: api.Task) -> bool:
-    """Return True if the task's address is fixed and taken, or one of its networks is full."""
-    demand = ctx.demand(task.service_id, task.revision)
-    try:
-        pick_task_addresses(ctx.draft, task.id, demand.networks, publishes=demand.publishes)
-    except AddressUnavailable:
-        return True
-    return False
 
 
 def reinstate_outgoing(ctx: PassContext, key: SlotKey) -> None:

@@ -16,7 +16,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.model import defaults
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_failed, is_excused, task_name, why_ended
+from swarm.model.tasks import has_ended_by_itself, has_failed, is_excused, task_name, why_ended
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import (
     UPDATING_MESSAGE,
@@ -28,7 +28,6 @@ from swarm.model.updates import (
     without_canary,
 )
 
-_ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
 
 
@@ -69,7 +68,7 @@ def _has_worked(ctx: PassContext, service: api.Service) -> bool:
     return any(
         task.revision == service.stable_revision
         and task.running_at_ns
-        and task.status.state not in _ENDED_BY_ITSELF
+        and not has_ended_by_itself(task)
         for task in ctx.draft.tasks_of_service(service.id)
     )
 
@@ -101,7 +100,7 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
     if is_migration(ctx.draft, service) or is_excused(task):
         return
     if has_canary(service):
-        if task.revision == service.task_revision and task.status.state in _ENDED_BY_ITSELF:
+        if task.revision == service.task_revision and has_ended_by_itself(task):
             abort_canary(ctx, service, task, why_ended(task.status))
         return
     config = config_of(service, spec)
@@ -144,7 +143,7 @@ def _is_expected_exit(ctx: PassContext, task: api.Task) -> bool:
         return False
     of_slot = ctx.draft.tasks_of_slot(task.service_id, task.slot, task.node_id)
     before = reference_task(task.revision, list(of_slot))
-    return before is not None and before.status.state in _ENDED_BY_ITSELF
+    return before is not None and has_ended_by_itself(before)
 
 
 def reference_task(revision: int, tasks: Sequence[api.Task]) -> api.Task | None:
