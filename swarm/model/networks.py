@@ -153,6 +153,14 @@ def format_host_port(host_ip: str, port: int | str) -> str:
     return join_host_port(host_ip, port) if host_ip else str(port)
 
 
+def is_ip_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
 def join_host_port(host: str, port: int | str) -> str:
     """Return HOST:PORT, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -6,7 +6,6 @@ They raise ValueError with the same messages as the `opts` package of docker/cli
 from __future__ import annotations
 
 import csv
-import ipaddress
 import re
 import shlex
 from collections.abc import Iterable, Mapping
@@ -14,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from swarm import api
 from swarm.cli.framework.flags import INT, Value
 from swarm.model.devices import parse_gpus
+from swarm.model.networks import is_ip_address
 from swarm.model.units import parse_bytes, parse_duration
 
 _ULIMITS = frozenset(
@@ -117,7 +117,7 @@ def parse_host(text: str) -> str:
     if not name or not address:
         raise ValueError(f'bad format for add-host: "{text}"')
     address = address.removeprefix("[").removesuffix("]")
-    if address != "host-gateway" and not _is_address(address):
+    if address != "host-gateway" and not is_ip_address(address):
         raise ValueError(f'invalid IP address in add-host: "{address}"')
     return f"{address} {name}"
 
@@ -150,7 +150,7 @@ def parse_network(text: str) -> api.NetworkReference:
 
 
 def parse_address(text: str) -> str:
-    if not _is_address(text.strip()):
+    if not is_ip_address(text.strip()):
         raise ValueError(f"IP address is not correctly formatted: {text}")
     return text.strip()
 
@@ -227,14 +227,6 @@ def updated_capabilities(
 def _normalize_caps(capabilities: Iterable[str]) -> set[str]:
     found = set(capabilities)
     return {ALL_CAPABILITIES} if ALL_CAPABILITIES in found else found - {RESET_CAPABILITIES}
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def parse_positive_duration(text: str) -> int:

@@ -20,6 +20,8 @@ from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
 from swarm.model.modes import replicas_in
 from swarm.model.stacks import owns_stack
+from swarm.model.tasks import task_name
+from swarm.model.transfers import kind_name
 from swarm.model.units import blank_unprintable
 from swarm.model.users import action_of, describe_rights
 from swarm.security.redaction import redact_tokens
@@ -232,14 +234,13 @@ def _name_of(row: StoreObject) -> str:
         case api.Service():
             return row.name
         case api.Task():
-            return f"task {row.service_name}.{row.slot or row.node_id}"
+            return f"task {task_name(row)}"
         case api.Cluster():
             return "cluster"
         case api.Node():
             names = [row.description.hostname]
         case api.Transfer():
-            kind = api.TransferKind.Name(row.kind).removeprefix("TRANSFER_KIND_").lower()
-            return f"{kind} of {', '.join(row.volumes)}"
+            return f"{kind_name(row)} of {', '.join(row.volumes)}"
         case api.VolumeRecord():
             return f"volume {row.name} on {row.hostname}"
         case _:

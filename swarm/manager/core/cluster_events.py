@@ -12,6 +12,7 @@ from swarm.model.conditions import is_blocked, list_kinds
 from swarm.model.containers import is_container
 from swarm.model.modes import replicas_of
 from swarm.model.schedules import describe_left_out, describe_run, is_scheduled, state_name
+from swarm.model.tasks import task_name
 from swarm.model.transfers import has_ended, kind_name
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
 
@@ -237,7 +238,7 @@ def _task_event(change: StoreChange, task: api.Task, view: View) -> api.ClusterE
         return None
     node = view.node(task.node_id) if task.node_id else None
     attributes = {
-        "name": f"{task.service_name}.{task.slot or task.node_id}",
+        "name": task_name(task),
         "service": task.service_name,
         "node": node.description.hostname if node is not None else task.node_id,
         "error": " ".join(task.status.err.split()),

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable, Iterable
-from ipaddress import ip_address
 from typing import TypeVar
 
 from swarm import api
@@ -11,6 +10,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.images import parse_reference
 from swarm.model import container_values
 from swarm.model.devices import ALL_DEVICES, check_device
+from swarm.model.networks import is_ip_address
 from swarm.model.placeholders import check_placeholders
 from swarm.model.signals import signal_number
 from swarm.model.volumes import check_tmpfs_options
@@ -131,10 +131,10 @@ def _check_health(health: api.HealthCheck) -> None:
 def _check_names(hosts: Iterable[str], dns: api.DnsConfig) -> None:
     for entry in hosts:
         address, *names = entry.split() or [""]
-        if not names or not (_is_address(address) or address == _HOST_GATEWAY):
+        if not names or not (is_ip_address(address) or address == _HOST_GATEWAY):
             raise InvalidRequest(f"Invalid host entry '{entry}'. Write IP NAME [NAME...].")
     for nameserver in dns.nameservers:
-        if not _is_address(nameserver):
+        if not is_ip_address(nameserver):
             raise InvalidRequest(f"invalid DNS server '{nameserver}': it must be an IP address")
 
 
@@ -183,11 +183,3 @@ def _check_privileges(privileges: api.Privileges) -> None:
         raise InvalidRequest("A seccomp profile and the seccomp mode custom need each other.")
     if privileges.apparmor_mode not in ("", "default", "disabled"):
         raise InvalidRequest("The AppArmor mode must be default or disabled.")
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from swarm.model.networks import join_host_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import WIREGUARD, Peer
 from swarm.worker.network.kernel.names import RouterNames
@@ -74,8 +75,7 @@ class WireGuard:
             yield Peer(b64decode(key), location, facts.strip_prefix(allowed))
 
     def add_peer(self, peer: Peer) -> None:
-        host, port = peer.endpoint
-        endpoint = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        endpoint = join_host_port(*peer.endpoint)
         key = b64encode(peer.key).decode()
         settings = ("endpoint", endpoint, "allowed-ips", f"{peer.address}/32")
         self._run_wg("set", "peer", key, *settings, "persistent-keepalive", str(_KEEPALIVE_S))
