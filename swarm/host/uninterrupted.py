@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -27,3 +28,11 @@ async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
         if not running.cancelled():
             running.exception()  # Retrieve the exception so that asyncio doesn't log it.
         raise
+
+
+async def finish_in_thread(work: Callable[P, T], /, *args: P.args, **named: P.kwargs) -> T:
+    """Run `work` in a thread, and wait for its end even if the caller is cancelled.
+
+    This keeps a cleanup or the next attempt from racing with the thread.
+    """
+    return await uninterrupted(asyncio.to_thread(work, *args, **named))

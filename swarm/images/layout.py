@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
 from swarm.host.trees import BLOCK_BYTES
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.pieces import piece_list
 from swarm.images.room import check_more
 from swarm.model import reference as references
@@ -79,7 +79,7 @@ class Layout:
     async def run_locked(self, work: Callable[[], T]) -> T:
         """Run `work` in a thread under the layout's lock, and finish it even if cancelled."""
         async with self._changing:
-            return await uninterrupted(asyncio.to_thread(work))
+            return await finish_in_thread(work)
 
     @contextmanager
     def protect_blobs(self, digests: Iterable[str]) -> Generator[None]:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from swarm import api
 from swarm.host.trees import remove_tree, tree_bytes
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.archives import UnusableArchive, unpack
 from swarm.images.dockerfile import registries_of
 from swarm.images.downgrade import is_unknown_syntax
@@ -146,10 +146,8 @@ class BuildahBuilder:
         if _withholds_proxy(settings):
             yield PROXY_WARNING
         async with self._open_build_folder() as folder:
-            images = await uninterrupted(
-                asyncio.to_thread(
-                    _prepare_build, older.text, settings, context, folder, self._insecure
-                )
+            images = await finish_in_thread(
+                _prepare_build, older.text, settings, context, folder, self._insecure
             )
             await load_inline_files(self, older, context.parent)
             missing = [image for image in images if image[0] != older.files_image]

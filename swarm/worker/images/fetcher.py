@@ -7,13 +7,13 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 
 from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImagePeerStub
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.images.pieces import PartialBlob, list_digest
 from swarm.images.room import check_room
@@ -33,8 +33,6 @@ PIECE_TIMEOUT_S = 20.0
 # At most this many 1 MiB pieces are in memory at once, across all image downloads.
 PIECES_AT_ONCE = 16
 
-P = ParamSpec("P")
-T = TypeVar("T")
 # A callback that asks the managers which nodes have an image. It raises UnknownImage if there is no
 # such image, or ConnectionError if no manager responds.
 Find = Callable[[str], Awaitable[api.FindImageResponse]]
@@ -204,7 +202,7 @@ class _Download:
     async def _process_events(self, group: asyncio.TaskGroup) -> None:
         loop = asyncio.get_running_loop()
         self._update_peers(self._found)
-        event: core.Event = core.Begin(await _in_thread(self._resume_partials))
+        event: core.Event = core.Begin(await finish_in_thread(self._resume_partials))
         self._events.put_nowait(core.PeersFound(list(self._addresses)))
         while True:
             for effect in self._fetch.handle(event, loop.time()):
@@ -309,7 +307,7 @@ class _Download:
                     timeout=PIECE_TIMEOUT_S,
                     metadata=self._call_metadata(),
                 )
-                right = partial is not None and await _in_thread(
+                right = partial is not None and await finish_in_thread(
                     _write_if_valid, partial, piece.number, answer.data
                 )
         except grpc.aio.AioRpcError as error:
@@ -329,7 +327,7 @@ class _Download:
             if self._store.partial.pop(digest, None) is None:
                 return
             try:
-                await _in_thread(self._store.layout.adopt_partial, digest)
+                await finish_in_thread(self._store.layout.adopt_partial, digest)
             except ImageDamaged as error:
                 # Every piece of the blob passed its checksum, so the image metadata must be wrong.
                 raise RuntimeFailed(str(error)) from None
@@ -352,16 +350,8 @@ class _Download:
                 pieces = answer.digests
                 if list_digest(pieces) != blob.pieces_digest:
                     return None
-            await _in_thread(self._store.layout.write_piece_list, digest, pieces)
-            return await _in_thread(self._open_partial, digest, pieces)
-
-
-async def _in_thread(work: Callable[P, T], /, *args: P.args, **named: P.kwargs) -> T:
-    """Run `work` in a thread, and wait for it even if cancelled.
-
-    This keeps the next download from racing with the thread.
-    """
-    return await uninterrupted(asyncio.to_thread(work, *args, **named))
+            await finish_in_thread(self._store.layout.write_piece_list, digest, pieces)
+            return await finish_in_thread(self._open_partial, digest, pieces)
 
 
 def _write_if_valid(partial: PartialBlob, number: int, data: bytes) -> bool:

@@ -19,6 +19,7 @@ from google.protobuf.message import DecodeError
 
 from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImagePeerStub
+from swarm.host.background import cancel_and_wait
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import replace_file
 from swarm.images.registry_client import RegistryError
@@ -188,9 +189,7 @@ class Puller:
                     return digest
             return ""
         finally:
-            for copy in copies:
-                copy.cancel()
-            await asyncio.gather(*copies, return_exceptions=True)
+            await cancel_and_wait(*copies)
 
     async def _copy_from_peer(
         self, reference: str, peer: api.ImagePeerAddress, ticket: bytes, turn: asyncio.Lock

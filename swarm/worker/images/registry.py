@@ -13,7 +13,7 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries, plain_http_message, untrusted_message
 from swarm.images.layout import MALFORMED, ImageDamaged
 from swarm.images.room import DISK_FULL_HINT, room_bytes
@@ -108,7 +108,7 @@ async def pull_with_skopeo(
     with tempfile.TemporaryDirectory(dir=archive.parent) as name:
         await _skopeo_copy(reference, registry_auth, Path(name), insecure)
         try:
-            await uninterrupted(asyncio.to_thread(pack_folder, Path(name), archive))
+            await finish_in_thread(pack_folder, Path(name), archive)
         except (ImageDamaged, *MALFORMED) as error:
             raise RuntimeRefused(f'Image "{reference}" can\'t be used: {error}.', "image") from None
         except OSError as error:

@@ -22,7 +22,7 @@ from typing import Any
 
 from swarm import api
 from swarm.host.trees import remove_tree
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import room_bytes
 from swarm.model.login import Login
 from swarm.worker.core.network.facts import DNS_ADDRESS
@@ -113,7 +113,7 @@ class Sandbox:
         place = self._folder / "jobs" / f"build-{secrets.token_hex(8)}"
         process = None
         try:
-            config = await uninterrupted(asyncio.to_thread(self._prepare_job, job, place))
+            config = await finish_in_thread(self._prepare_job, job, place)
             with auth_file(job.logins) as logins:
                 process = await asyncio.create_subprocess_exec(
                     *_START, logins, job.netns, self._program, place.name,

@@ -13,7 +13,7 @@ from typing import Any
 
 from swarm import api
 from swarm.host.trees import remove_tree
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.description import describe_image
 from swarm.images.former import is_former, record_names
 from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
@@ -61,7 +61,7 @@ class ImageStore:
         try:
             yield Path(folder.name)
         finally:
-            await uninterrupted(asyncio.to_thread(_remove_scratch, folder))
+            await finish_in_thread(_remove_scratch, folder)
 
     def pinned_digests(self) -> list[str]:
         """Return the digests of the cluster-wide images that are fully downloaded to this node."""

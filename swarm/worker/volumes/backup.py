@@ -12,7 +12,7 @@ from pathlib import Path
 from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.trees import remove_tree
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.room import room_bytes
 from swarm.model.limits import SNAPSHOT_COMMAND_S_MAX
 from swarm.model.units import NS_PER_SECOND, human_size
@@ -182,7 +182,7 @@ async def _temporary_path(path: Path) -> AsyncGenerator[Path]:
 
 
 async def _remove(folder: Path) -> None:
-    await uninterrupted(asyncio.to_thread(remove_tree, folder))
+    await finish_in_thread(remove_tree, folder)
 
 
 @asynccontextmanager

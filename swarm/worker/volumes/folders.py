@@ -22,12 +22,12 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from swarm import api
 from swarm.host.disk import FatalDiskError, fsync_folder, make_folder, write_durably
 from swarm.host.trees import remove_tree, tree_bytes
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.transfers import name_volumes
 from swarm.model.volumes import binds_folder, short_volume_name
 from swarm.worker.core.network.facts import router_mark
@@ -38,7 +38,6 @@ from swarm.worker.runtime.port import Identity, Runtime, RuntimeFailed
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.sandbox import check_root
 
-_T = TypeVar("_T")
 _NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}")
 _KEPT_NAME = re.compile(r"([0-9a-f]+)\.([0-9]+)\.(moved|replaced)")
 _KEPT_ID_LENGTH = 12
@@ -110,13 +109,13 @@ class Folders:
         """Return the path of each volume's copy. Only the parent of these paths is created."""
         await self.find_movable(names, exist=False)
         staging = await self._transfer_folder(transfer_id) / "staging"
-        await _run_in_thread(make_folder, staging)
+        await finish_in_thread(make_folder, staging)
         return {name: staging / name for name in names}
 
     async def make_work_folder(self, transfer_id: str) -> Path:
         """Return a folder on the volumes' file system, which lasts as long as the transfer."""
         work = await self._transfer_folder(transfer_id) / "work"
-        await _run_in_thread(make_folder, work)
+        await finish_in_thread(make_folder, work)
         return work
 
     def make_memory_folder(self, *names: str) -> Path:
@@ -190,7 +189,7 @@ class Folders:
                 raise StepFailed(
                     f"The copy of volume {short_volume_name(name)} is missing. Try again."
                 )
-        await _run_in_thread(make_folder, transfer)
+        await finish_in_thread(make_folder, transfer)
         replaced = [name for name, folder in folders.items() if folder.exists()]
         renames = [
             _Rename.plan(folders[name], await self._make_kept(step, "replaced") / name)
@@ -247,7 +246,7 @@ class Folders:
                 # If the step is repeated, a new volume may have taken the name.
                 if folder.exists() and name not in await self._list_retired(step):
                     rename = _Rename.plan(folder, await self._make_kept(step, "moved") / name)
-                    await _run_in_thread(rename.perform)
+                    await finish_in_thread(rename.perform)
                 await self._unregister_if_missing(name)
 
     async def delete_retired(self, step: api.VolumeStep) -> None:
@@ -291,8 +290,8 @@ class Folders:
                 folder = await self._get_kept(kept_id)
                 # The rename ensures that nobody restores a half-deleted folder, even after a crash.
                 trash = await self._transfer_folder(trash_id)
-                await _run_in_thread(make_folder, trash.parent)
-                await _run_in_thread(_Rename.plan(folder, trash).perform)
+                await finish_in_thread(make_folder, trash.parent)
+                await finish_in_thread(_Rename.plan(folder, trash).perform)
             freed = await asyncio.to_thread(tree_bytes, trash)
             await asyncio.to_thread(remove_tree, trash)
             return freed
@@ -314,7 +313,7 @@ class Folders:
         parent, kept_id = await self._find_spare() / "kept", self._kept_id(step)
         new = parent / f"{kept_id}.{time.time_ns()}.{reason}"
         folder = next(parent.glob(f"{kept_id}.*.{reason}"), new)
-        await _run_in_thread(make_folder, folder)
+        await finish_in_thread(make_folder, folder)
         return folder
 
     def _kept_id(self, step: api.VolumeStep) -> str:
@@ -389,8 +388,3 @@ def _read_kept(parent: Path) -> list[tuple[api.KeptFolder, Path]]:
         if (volumes := sorted(path.name for path in _list_folder(folder)))
     ]
     return sorted(found, key=lambda pair: pair[0].kept_at_ns)
-
-
-async def _run_in_thread(function: Callable[..., _T], *arguments: object) -> _T:
-    """Run a function that changes folders, and wait for its end even if the caller is cancelled."""
-    return await uninterrupted(asyncio.to_thread(function, *arguments))

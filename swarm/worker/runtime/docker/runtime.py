@@ -20,7 +20,7 @@ from aiodocker.execs import Exec
 
 from swarm import api
 from swarm.host.trees import remove_tree
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.reference import is_demo
 from swarm.model.volumes import writable_sources
@@ -192,7 +192,7 @@ class DockerRuntime(port.Runtime):
             return await self._networks.use_router(links, engine_url(self._host))
 
     async def prepare(self, run: port.TaskRun) -> Sequence[str]:
-        files = await uninterrupted(asyncio.to_thread(self._files.write, run.task_id, run.files))
+        files = await finish_in_thread(self._files.write, run.task_id, run.files)
         image = run.container.image
         if is_demo(image):
             async with self._demo:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from swarm.host.trees import remove_tree, tree_bytes
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import Descriptor, ImageDamaged, Layout, StoredImage, is_pinned
 from swarm.images.room import reserve_bytes
 from swarm.worker.images.archive import load_archive, name_loaded
@@ -235,7 +235,7 @@ async def unpack_layer(archive: Path, folder: Path, diff_id: str = "") -> str:
         raise (RuntimeFailed if process.returncode == jail.EXIT_NO_ROOM else RuntimeRefused)(why)
     digest, *opaque = os.fsdecode(out).split("\0")
     if opaque:
-        await uninterrupted(asyncio.to_thread(_mark_opaque, folder, set(opaque)))
+        await finish_in_thread(_mark_opaque, folder, set(opaque))
     return digest
 
 
