@@ -44,6 +44,15 @@ async def cancel_and_wait(*tasks: "asyncio.Future[Any] | None") -> None:
     await asyncio.gather(*started, return_exceptions=True)
 
 
+async def wait_readable(descriptor: int) -> None:
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(descriptor)
+
+
 async def stream_until(
     wait_for_end: Callable[[], Awaitable[None]], items: AsyncGenerator[_Row]
 ) -> AsyncGenerator[_Row]:

@@ -25,6 +25,7 @@ from swarm.node.addresses import METRICS_PORT
 from swarm.worker.runtime.monitored import power_failure
 from swarm.worker.runtime.oci.root import unmount_below
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.processes import is_paused
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 
 Say = Callable[[str], None]
@@ -279,7 +280,7 @@ def _node_state(node: LocalNode) -> NodeState:
     daemon = processes.find_daemon(node)
     if daemon is None:
         return NodeState(node, 0, "stopped", leader=False)
-    if processes.is_paused(daemon):
+    if is_paused(daemon):
         return NodeState(node, daemon.pid, "paused", leader=False)
     said = members.get_info(node) if node.role == MANAGER else None
     leads = said is not None and bool(said.raft_id) and said.leader_raft_id == said.raft_id

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from swarm.local.errors import LocalError
 from swarm.local.record import LOCALHOST_LOCK, LocalCluster, LocalNode
+from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import (
     ProcessId,
     is_alive,
@@ -142,12 +143,6 @@ def _log_tail(node: LocalNode, start: int) -> str:
     return " / ".join(line for line in lines[-_LAST_LINES:] if line) or "its log is empty"
 
 
-def is_paused(process: ProcessId) -> bool:
-    with suppress(OSError):
-        return _read_stat(process.pid)[0] == "T"
-    return False
-
-
 def daemon_and_agent(node: LocalNode) -> set[ProcessId]:
     """Return the node's daemon and agent processes, without its tasks."""
     root = find_daemon(node)
@@ -217,9 +212,4 @@ def _read_cmdline(pid: int) -> Sequence[bytes]:
 
 def _write_pid_file(node: LocalNode, pid: int) -> None:
     path = node.state_dir / _PID_FILE
-    path.write_text(json.dumps([pid, int(_read_stat(pid)[19])]))
-
-
-def _read_stat(pid: int) -> list[str]:
-    """Return the fields of /proc/PID/stat, starting with the process state (field 3)."""
-    return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+    path.write_text(json.dumps([pid, start_time(pid)]))

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
+from swarm.host.background import wait_readable
 from swarm.host.sockets.listener import BACKLOG
 
 log = logging.getLogger(__name__)
@@ -31,7 +32,7 @@ async def serve_on_demand(
     this coroutine stops the server.
     """
     while True:
-        await _wait_for_client(listening)
+        await wait_readable(listening.fileno())  # The client stays in the socket's backlog.
         try:
             code = await _run_server(listening, module, arguments)
             log.warning("The server of %s ended with exit code %d.", name, code)
@@ -92,13 +93,3 @@ def _turn_clients_away(listening: socket.socket) -> None:
     with suppress(OSError):
         for _ in range(BACKLOG):
             listening.accept()[0].close()
-
-
-async def _wait_for_client(listening: socket.socket) -> None:
-    """Wait until a connection is in the socket's backlog, without accepting it."""
-    loop, has_client = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(listening, has_client.set)
-    try:
-        await has_client.wait()
-    finally:
-        loop.remove_reader(listening)

@@ -5,13 +5,14 @@ A process is identified by both its PID and its start time, because PIDs can be 
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
+
+from swarm.host.background import wait_readable
 
 
 class ProcessId(NamedTuple):
@@ -32,6 +33,11 @@ def is_alive(process: ProcessId) -> bool:
     """Return True if the process exists, has the same start time and is not a zombie."""
     fields = _read_stat(process.pid)
     return fields is not None and fields[0] not in "ZX" and int(fields[19]) == process.start_time
+
+
+def is_paused(process: ProcessId) -> bool:
+    fields = _read_stat(process.pid)
+    return fields is not None and fields[0] == "T"
 
 
 def open_pidfd(process: ProcessId) -> int | None:
@@ -65,13 +71,9 @@ async def wait_gone(process: ProcessId) -> None:
     descriptor = open_pidfd(process)
     if descriptor is None:
         return
-    loop = asyncio.get_running_loop()
-    gone = asyncio.Event()
-    loop.add_reader(descriptor, gone.set)
     try:
-        await gone.wait()
+        await wait_readable(descriptor)
     finally:
-        loop.remove_reader(descriptor)
         os.close(descriptor)
 
 
