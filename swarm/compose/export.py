@@ -13,7 +13,7 @@ from typing import Any, TypeAlias, TypeVar, cast
 from swarm import api
 from swarm.compose.service_spec import CONDITIONS
 from swarm.compose.yaml_text import dump_plain
-from swarm.model.defaults import with_defaults
+from swarm.model.defaults import FILE_MODE, with_defaults
 from swarm.model.docker import enum_names
 from swarm.model.modes import mode_name, replicas_in
 from swarm.model.networks import PREDEFINED, format_host_port
@@ -34,7 +34,6 @@ _M = TypeVar("_M", api.RestartPolicy, api.UpdateConfig)
 _DEFAULTS = with_defaults(api.ServiceSpec())
 _CONDITION_NAMES = {value: name for name, value in CONDITIONS.items()}
 _MIB = 1 << 20
-_FILE_MODE = 0o444
 
 
 def export_stack(name: str, specs: Sequence[api.ServiceSpec]) -> str:
@@ -148,7 +147,7 @@ class _Writer:
             uid=file.uid and str(file.uid),
             gid=file.gid and str(file.gid),
         )
-        if file.HasField("mode") and file.mode != _FILE_MODE:
+        if file.HasField("mode") and file.mode != FILE_MODE:
             options["mode"] = f"0{file.mode:o}"
         return {"source": key} | options if options else key
 

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 from swarm.client import Client, NotFoundError
 from swarm.local import cluster as clusters
 from swarm.local import members, processes, record
+from swarm.local.cluster import Say
 from swarm.local.errors import LocalError
 from swarm.local.failover import MANAGERS, WORKERS, Failover
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage
 from swarm.local.writers import Writers, find_lost, remove_all
 from swarm.model.reference import DEMO_NAME
-
-Say = Callable[[str], None]
 
 SERVICE = "failover"
 _WRITERS = "failover-write"

@@ -25,13 +25,13 @@ def connect(cluster: LocalCluster) -> Client:
     return Client(parse_endpoints(cluster.hosts))
 
 
-def get_info(node: LocalNode, timeout_s: float = _INFO_TIMEOUT_S) -> api.InfoResponse | None:
+def get_info(node: LocalNode) -> api.InfoResponse | None:
     """Return the daemon's status information, or None if it doesn't respond."""
     if not node.socket.exists():
         return None
     with Client(parse_endpoints([f"unix://{node.socket}"])) as client:
         try:
-            return client.daemon.probe(timeout_s=timeout_s)
+            return client.daemon.probe(timeout_s=_INFO_TIMEOUT_S)
         except SwarmError:
             return None
 

@@ -25,7 +25,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.event_history import EventHistory
 from swarm.manager.core.membership import admission
 from swarm.manager.core.raft.errors import RaftCorrupt
-from swarm.manager.core.state_machine import ManagerCore
+from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.objects import UnknownOperation, replacement_of
 from swarm.manager.errors import Unavailable
@@ -38,7 +38,6 @@ from swarm.model.messages import copy_with
 
 log = logging.getLogger(__name__)
 
-TICK_S = 0.1
 # If the Raft timer fires this late, handle queued messages first. They may include a heartbeat that
 # prevents an unnecessary election.
 _LATE_S = 0.1

@@ -32,8 +32,6 @@ EXIT_NOT_STARTED = 125
 # With `run --rm`, an attached client removes the container after it has received all output. In
 # case the client dies, the cluster also removes the exited container after this delay.
 REMOVE_AFTER_NS = 30 * NS_PER_SECOND
-# Docker shows this many digits of a container's ID, and uses them as its default hostname.
-SHORT_ID_LENGTH = 12
 
 _OBJECT_ID_LENGTH = 25
 # A container ID is 31 hex digits of a hash of the service or task ID, followed by that ID encoded

@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 
 from swarm import api
-from swarm.model.containers import SHORT_ID_LENGTH, container_id_of_task
+from swarm.model.containers import container_id_of_task
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Limits, Template, TemplateError
 from swarm.model.gotemplate.errors import RenderAbortedError
 from swarm.model.gotemplate.values import StrictTextMap
 from swarm.model.messages import copy_with
 from swarm.model.tasks import container_name_of
-from swarm.model.units import ellipsis
+from swarm.model.units import SHORT_ID_LENGTH, ellipsis
 
 _SHOWN_WIDTH = 100
 # A manager checks this many characters of one spec's templates, which takes up to 30 ms.

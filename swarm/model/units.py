@@ -19,6 +19,7 @@ NS_PER_HOUR = 60 * NS_PER_MINUTE
 NANO_CPUS = 1_000_000_000
 """The number of nano-CPUs in one CPU."""
 
+# Docker and swarmctl show this many characters of an ID. They are a container's default hostname.
 SHORT_ID_LENGTH = 12
 
 _INT64_MAX = 2**63 - 1

@@ -10,10 +10,9 @@ from swarm.client.client import Client
 from swarm.client.errors import AmbiguousError, NotFoundError
 from swarm.model.containers import Container, is_container, object_id_of
 from swarm.model.stacks import CONTAINER_NAME_LABEL
+from swarm.model.units import SHORT_ID_LENGTH
 
 _HEX_DIGITS = frozenset("0123456789abcdef")
-# swarmctl shows this many characters of a service's id.
-_SHORT_ID_LENGTH = 12
 
 
 def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:
@@ -55,7 +54,7 @@ def get_container(client: Client, reference: str) -> Container:
     wanted = object_id or reference
     with suppress(NotFoundError, AmbiguousError):
         view = client.services.get(wanted)
-        is_meant = wanted == view.service.name or len(wanted) >= _SHORT_ID_LENGTH
+        is_meant = wanted == view.service.name or len(wanted) >= SHORT_ID_LENGTH
         if is_meant and is_container(view.spec):
             return read_container(client, view)
     if object_id or "." in reference:

@@ -6,7 +6,6 @@ disk's contents are then unknown (PostgreSQL's fsyncgate).
 """
 
 import asyncio
-import logging
 import queue
 import shutil
 import threading
@@ -33,8 +32,6 @@ _T = TypeVar("_T")
 
 # After each chunk (about 0.5 ms of work), the snapshot thread sleeps this long to release the GIL.
 _PAUSE_S = 0.003
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, Self
 
 from swarm import api
-from swarm.model.containers import SHORT_ID_LENGTH
+from swarm.model.units import SHORT_ID_LENGTH
 from swarm.worker.runtime.pauses import Pauses
 from swarm.worker.runtime.volumes import Volumes
 
