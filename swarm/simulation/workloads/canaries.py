@@ -2,39 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from swarm import api
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import canaries, stack
-from swarm.model.messages import copy_with
+from swarm.manager.core.validate import canaries
 from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.workloads import specs
+from swarm.simulation.workloads.stack_user import StackUser
 from swarm.simulation.world import control
 from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import BROKEN_IMAGE
 
 STACK = "canaries"
 SERVICE = f"{STACK}_web"
-_TIMEOUT_S = 5.0
 
 
-class CanaryUser:
+class CanaryUser(StackUser):
     """Deploys a stack with one service, and ends with a good version that has no canary."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._rng = cluster.streams.of(STACK)
-        self._caller = control.Caller(cluster, STACK, self._rng, _TIMEOUT_S)
-        self._requests = 0
-        # An unanswered request may still take effect until this time.
-        self._late_until = 0.0
+        super().__init__(cluster, STACK)
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
         spec = self._draw_version(failure_rate=0.0)
-        yield from self._deploy(spec)
+        yield from self._deploy([spec])
         while loop.now < until:
             yield rng.expovariate(0.8)
             action = rng.choice(("update", "update", "scale", "scale", "end"))
@@ -45,12 +37,12 @@ class CanaryUser:
                 spec = self._draw_version(failure_rate=0.2)
             else:
                 spec.replicated.replicas = rng.randint(0, 5)
-            yield from self._deploy(spec)
+            yield from self._deploy([spec])
         yield max(0.0, self._late_until - loop.now)
         spec = self._draw_version(failure_rate=0.0)
         spec.annotations.labels[CANARY.label] = "0"
         spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
-        while not isinstance((yield from self._deploy(spec)), control.Done):
+        while not isinstance((yield from self._deploy([spec])), control.Done):
             yield 0.5
 
     def _draw_version(self, failure_rate: float) -> api.ServiceSpec:
@@ -67,14 +59,6 @@ class CanaryUser:
         specs.draw_updates(rng, spec, rolls_back=True)
         return spec
 
-    def _deploy(self, spec: api.ServiceSpec) -> control.Steps:
-        request = api.DeployStackRequest(name=STACK, services=[copy_with(spec)])
-
-        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
-            return stack.deploy(view, request, ids, STACK)[0]
-
-        return (yield from self._write(build, "deploys"))
-
     def _end_canary(self) -> control.Steps:
         requests = (api.EndCanariesRequest(service=SERVICE), api.EndCanariesRequest(stack=STACK))
         request = self._rng.choice(requests)
@@ -84,14 +68,3 @@ class CanaryUser:
             return canaries.end(view, request, ids, now_ns, STACK)[0]
 
         return (yield from self._write(build, "promotes" if request.promote else "aborts"))
-
-    def _write(
-        self, build: Callable[[View, Ids, int], api.Transaction], verb: str
-    ) -> control.Steps:
-        self._requests += 1
-        request_id = f"{STACK}.{self._requests}"
-        self._cluster.note(STACK, "client", verb, request_id)
-        outcome = yield from self._caller.write(control.Change(request_id, build))
-        if isinstance(outcome, control.NotKnown):
-            self._late_until = self._cluster.loop.now + control.DEADLINE_S
-        return outcome

@@ -2,34 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from swarm import api
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import stack, stack_rollback
+from swarm.manager.core.validate import stack_rollback
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.releases import MIGRATION, STACK, release_of
 from swarm.simulation.workloads import specs
+from swarm.simulation.workloads.stack_user import StackUser
 from swarm.simulation.world import control
 from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import BROKEN_IMAGE, JOB_IMAGE
 
 _WEB = f"{STACK}_web"
-_TIMEOUT_S = 5.0
 
 
-class ReleaseUser:
+class ReleaseUser(StackUser):
     """Deploys good releases, bad ones and earlier ones, rolls back, and ends with a good one."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._rng = cluster.streams.of("releases")
-        self._caller = control.Caller(cluster, STACK, self._rng, _TIMEOUT_S)
+        super().__init__(cluster, STACK)
         self._is_job = self._rng.random() < 0.5
         self._releases: list[list[api.ServiceSpec]] = []
-        self._requests = 0
-        # An unanswered request may still take effect until this time.
-        self._late_until = 0.0
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
@@ -39,14 +32,14 @@ class ReleaseUser:
                 services[-1].replicated.replicas = rng.randint(0, 3)
             else:
                 services = self._draw_release(failure_rate=0.3)
-            yield from self._deploy(services)
+            yield from self._deploy_release(services)
             yield rng.expovariate(0.7)
             if rng.random() < 0.3:
                 yield from self._roll_back()
                 yield rng.expovariate(0.7)
         yield max(0.0, self._late_until - loop.now)
         services = self._draw_release(failure_rate=0.0)
-        while not isinstance((yield from self._deploy(services)), control.Done):
+        while not isinstance((yield from self._deploy_release(services)), control.Done):
             yield 0.5
 
     def _draw_release(self, failure_rate: float) -> list[api.ServiceSpec]:
@@ -80,13 +73,8 @@ class ReleaseUser:
         specs.draw_restart_delay(self._rng, spec)
         return spec
 
-    def _deploy(self, services: list[api.ServiceSpec]) -> control.Steps:
-        request = api.DeployStackRequest(name=STACK, services=services)
-
-        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
-            return stack.deploy(view, request, ids, STACK)[0]
-
-        return (yield from self._write(build, "deploys", release_of(services[0])))
+    def _deploy_release(self, services: list[api.ServiceSpec]) -> control.Steps:
+        return self._deploy(services, release_of(services[0]))
 
     def _roll_back(self) -> control.Steps:
         request = api.RollbackStackRequest(name=STACK)
@@ -95,14 +83,3 @@ class ReleaseUser:
             return stack_rollback.rollback(view, request, ids, STACK)[0]
 
         return (yield from self._write(build, "rolls back"))
-
-    def _write(
-        self, build: Callable[[View, Ids, int], api.Transaction], *words: str
-    ) -> control.Steps:
-        self._requests += 1
-        request_id = f"{STACK}.{self._requests}"
-        self._cluster.note(STACK, "client", *words, request_id)
-        outcome = yield from self._caller.write(control.Change(request_id, build))
-        if isinstance(outcome, control.NotKnown):
-            self._late_until = self._cluster.loop.now + control.DEADLINE_S
-        return outcome

@@ -1,0 +1,35 @@
+"""The base of the simulated users who each deploy one stack."""
+
+from swarm import api
+from swarm.manager.core.validate import stack
+from swarm.simulation.world import control
+from swarm.simulation.world.cluster import Cluster
+
+_TIMEOUT_S = 5.0
+
+
+class StackUser:
+    def __init__(self, cluster: Cluster, stack_name: str) -> None:
+        self._cluster = cluster
+        self._name = stack_name
+        self._rng = cluster.streams.of(stack_name)
+        self._caller = control.Caller(cluster, stack_name, self._rng, _TIMEOUT_S)
+        self._requests = 0
+        # An unanswered request may still take effect until this time.
+        self._late_until = 0.0
+
+    def _deploy(self, services: list[api.ServiceSpec], *words: str) -> control.Steps:
+        request = api.DeployStackRequest(name=self._name, services=services)
+        return self._write(
+            lambda view, ids, _: stack.deploy(view, request, ids, self._name)[0], "deploys", *words
+        )
+
+    def _write(self, build: control.Build, *words: str) -> control.Steps:
+        """Send a request, and note it in the trace with `words`."""
+        self._requests += 1
+        request_id = f"{self._name}.{self._requests}"
+        self._cluster.note(self._name, "client", *words, request_id)
+        outcome = yield from self._caller.write(control.Change(request_id, build))
+        if isinstance(outcome, control.NotKnown):
+            self._late_until = self._cluster.loop.now + control.DEADLINE_S
+        return outcome
