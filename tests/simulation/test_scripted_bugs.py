@@ -9,11 +9,13 @@ from unittest.mock import patch
 import pytest
 
 from swarm import api
-from swarm.manager.core.validate import service
+from swarm.manager.core.validate import networks, service
 from swarm.manager.core.validate.transfers import new_move
 from swarm.model.containers import new_container_spec
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
+from swarm.model.networks import NONE
 from swarm.model.scale import Scale
+from swarm.model.stacks import STACK_LABEL
 from swarm.simulation.faults import hostile
 from swarm.simulation.faults.agents import AgentFaults
 from swarm.simulation.faults.new_cluster import force_new_cluster
@@ -27,6 +29,7 @@ from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import notices, transfers
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.workloads.standalone import ContainerUser
+from swarm.simulation.workloads.users import Team
 from swarm.simulation.world import volume_steps
 from swarm.simulation.world.containers import BROKEN_IMAGE
 from swarm.simulation.world.control import Change, Steps
@@ -63,6 +66,15 @@ def new_spec(replicas: int) -> api.ServiceSpec:
 def new_spec_on(machine: Machine) -> api.ServiceSpec:
     spec = new_spec(replicas=1)
     spec.task.placement.constraints.append(f"node.id=={machine.name}")
+    return spec
+
+
+def new_container(name: str) -> api.ServiceSpec:
+    spec = new_container_spec()
+    spec.annotations.name, spec.unstarted = name, True
+    spec.task.container.image = "image:0"
+    spec.task.restart.condition = api.RESTART_CONDITION_ANY
+    spec.endpoint.ports.add(target_port=80, published_port=8000)
     return spec
 
 
@@ -199,11 +211,7 @@ def remove_service_while_cut_off(cluster: CheckedCluster, user: Client) -> Steps
 
 def kill_container_that_restarts(cluster: CheckedCluster, user: Client) -> Steps:
     """Send the stop signal to a container whose restart policy is "always"."""
-    spec = new_container_spec()
-    spec.annotations.name, spec.unstarted = "app", True
-    spec.task.container.image = "image:0"
-    spec.task.restart.condition = api.RESTART_CONDITION_ANY
-    yield from user.create_service(spec)
+    yield from user.create_service(new_container("app"))
     owner = ContainerUser(cluster)
     cluster.checks_at_rest.append(owner.find_problem)
     for verb in ("start", "SIGTERM"):
@@ -246,8 +254,8 @@ def return_to_a_stranded_task(cluster: CheckedCluster, user: Client) -> Steps:
     yield from await_convergence(cluster)
 
 
-def lose_container_after_its_start(cluster: CheckedCluster, user: Client) -> Steps:
-    """Crash an agent before it learns that a container has started, and remove that container."""
+def crash_agent_during_start(cluster: CheckedCluster, user: Client) -> Steps:
+    """Crash an agent before it learns that a container has started, and return its machine."""
     worker = first_worker(cluster)
     yield from user.create_service(new_spec_on(worker))
     while not worker.containers.by_task:
@@ -257,8 +265,19 @@ def lose_container_after_its_start(cluster: CheckedCluster, user: Client) -> Ste
         cluster.network.cut_link(worker.name, name)
     yield Wait(worker.containers.next_start())
     worker.agent.crash()
-    worker.containers.remove(*worker.containers.running_ids())
     cluster.network.heal_links()
+    return worker
+
+
+def lose_container_after_its_start(cluster: CheckedCluster, user: Client) -> Steps:
+    worker = yield from crash_agent_during_start(cluster, user)
+    worker.containers.remove(*worker.containers.running_ids())
+    worker.start_agent()
+
+
+def end_container_after_its_start(cluster: CheckedCluster, user: Client) -> Steps:
+    worker = yield from crash_agent_during_start(cluster, user)
+    worker.containers.end_container(*worker.containers.running_ids(), 1)
     worker.start_agent()
 
 
@@ -278,6 +297,39 @@ def fail_with_endless_restart_delay(cluster: CheckedCluster, user: Client) -> St
     yield from user.create_service(hostile.accepted(spec))
 
 
+def start_two_containers_on_one_port(cluster: CheckedCluster, user: Client) -> Steps:
+    owner = ContainerUser(cluster)
+    cluster.checks_at_rest.append(owner.find_problem)
+    for name in ("first", "second"):
+        yield from user.create_service(new_container(name))
+        yield from owner.send_request(name, "start", timeout_s=5.0)
+        yield from await_convergence(cluster)
+
+
+def run_task_on_internal_network(cluster: CheckedCluster, user: Client) -> Steps:
+    network = api.NetworkSpec(annotations={"name": "back"}, internal=True)
+    yield from user.write("creates", lambda view, ids, _: networks.create(view, network, ids, "me"))
+    spec = new_spec(replicas=1)
+    spec.task.networks.add(network_id="back")
+    yield from user.create_service(spec)
+    yield from await_convergence(cluster)
+
+
+def roll_back_to_host_access(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let a deployer roll back to a spec that only an administrator may write."""
+    spec = new_spec(replicas=0)
+    spec.annotations.name, spec.annotations.labels[STACK_LABEL] = "shop_web", "shop"
+    spec.task.networks.add(network_id=NONE)
+    spec.task.container.capability_add.append("SYS_ADMIN")
+    yield from user.create_service(spec)
+    key = yield from update(user, lambda new: new.task.container.ClearField("capability_add"))
+    team = Team(cluster)
+    deployer = yield from team._create_user(api.USER_ROLE_DEPLOYER, ["shop"], host_access=False)
+    yield from team._write(
+        deployer, "rolls back", lambda view, _, now_ns: service.rollback(view, key, 0, now_ns, "me")
+    )
+
+
 # Maps each planted bug to its script and the invariant that it must violate.
 SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
@@ -295,6 +347,13 @@ SCRIPTS: dict[str, tuple[Script, str]] = {
     "returned-task-replaced": (return_to_a_stranded_task, "a node that returns keeps its tasks"),
     "missing-started-again": (lose_container_after_its_start, STARTED_ONCE),
     "start-not-saved": (lose_container_after_its_start, STARTED_ONCE),
+    "ended-taken-for-created": (
+        end_container_after_its_start,
+        "a finished task is never restarted",
+    ),
+    "start-takes-used-port": (start_two_containers_on_one_port, CONVERGES),
+    "internal-network-open": (run_task_on_internal_network, CONVERGES),
+    "rollback-unchecked": (roll_back_to_host_access, "a deployer gets no host access"),
     "times-overflow": (fail_with_endless_restart_delay, "decisions do not fail"),
     "walk-gives-up": (place_tasks_on_the_only_fitting_node, CONVERGES),
 }

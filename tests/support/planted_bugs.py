@@ -67,12 +67,11 @@ UPDATED = ("an update respects its parallelism", CONVERGES)
 # The bugs that seeds rarely find are in tests/simulation/test_scripted_bugs.py.
 BUGS = {
     "only-new-row-checked": Bug("a user changes only own stacks", recipe="users"),
-    "rollback-unchecked": Bug("a deployer gets no host access", recipe="users"),
     "user-without-precondition": Bug("a revoked user changes nothing", recipe="users"),
     "retry-recorded-again": Bug("each change has one audit record", recipe="users"),
     "confinement-ignored": Bug("a deployer's task runs only in a container", recipe="users"),
     "anonymous-volume-unrecorded": Bug(WITH_DATA, recipe="volumes"),
-    "ack-before-fsync": Bug(*LOST, recipe="all_managers_crash"),
+    "ack-before-fsync": Bug(*LOST, recipe="all_managers_crash slow_disk"),
     "acknowledged-by-state": Bug(*ACKNOWLEDGED, recipe="flapping_health"),
     "acknowledged-on-change": Bug(*ACKNOWLEDGED, recipe="delay drop updates"),
     "acknowledged-on-receipt": Bug(*ACKNOWLEDGED),
@@ -115,7 +114,7 @@ BUGS = {
     "deleted-facts-ignored": Bug(CONVERGES, recipe="deleted_facts"),
     "deleted-then-refused": Bug(*NO_TRACES, recipe="refusals secrets"),
     "double-slot": Bug("one task per slot and revision is active"),
-    "drain-leaves-tasks": Bug(CONVERGES, recipe="drains"),
+    "drain-leaves-tasks": Bug(CONVERGES, recipe="drains global_services"),
     "drain-one-more": Bug("a rolling drain respects max-unavailable", recipe="drains"),
     # This bug also makes the drain miscount the tasks that are being moved.
     "drain-stops-first": Bug(
@@ -131,7 +130,6 @@ BUGS = {
     ),
     "elements-before-routes": Bug(UNROUTED, recipe="networks"),
     "encryption-ignored": Bug(CONVERGES, recipe="networks"),
-    "ended-taken-for-created": Bug(*STARTED, recipe="agent_crash jobs"),
     "excess-stays": Bug(CONVERGES, recipe="reservations"),
     "failed-start-stays": Bug(CONVERGES, recipe="containers"),
     "failed-step-not-retried": Bug(CONVERGES, recipe="failed_steps"),
@@ -159,7 +157,6 @@ BUGS = {
     "ingress-of-first-endpoints": Bug(*FORWARDED, recipe="ports"),
     "ingress-of-old-snapshot": Bug(*FORWARDED, recipe="partition ports removals"),
     "ingress-of-removed": Bug(*FORWARDED, recipe="ports removals"),
-    "internal-network-open": Bug(CONVERGES, recipe="networks"),
     "learner-counts": Bug(*LOST, recipe="join_manager promote_demote"),
     "left-out-runs-unreported": Bug("each due time is run or reported", recipe="schedules"),
     "log-counted-in-entries": Bug(CONVERGES, recipe="hostile_worker"),
@@ -174,8 +171,10 @@ BUGS = {
     "node-number-reused": Bug("a node's number isn't reused soon", recipe="visiting_node"),
     "old-migration-counts": Bug(MIGRATED, recipe="releases"),
     "failing-release-succeeds": Bug("a broken release never succeeds", recipe="releases"),
-    "old-session-marks-down": Bug("a connected node isn't marked as down", recipe="drop"),
     "one-stops-all": Bug(*STUCK, recipe="poisoned_services updates"),
+    "old-session-marks-down": Bug(
+        "a connected node isn't marked as down", recipe="drop join_worker"
+    ),
     "only-first-release-waits": Bug(MIGRATED, recipe="releases"),
     "outdated-read-not-repeated": Bug(CONVERGES, recipe="networks"),
     # Jobs use the same code to limit their concurrency.
@@ -242,14 +241,14 @@ BUGS = {
     "secrets-of-paused-update": Bug(*IN_USE, recipe="rollbacks secrets"),
     "stale-reads": Bug("operations are linearizable"),
     "start-before-router": Bug("a task starts after its router is ready", recipe="networks"),
-    "start-takes-used-port": Bug(CONVERGES, recipe="containers"),
     "status-goes-back": Bug("no task's state goes back", recipe="delay duplicate reorder updates"),
     "step-lost": Bug("a task starts after its router is ready", CONVERGES, recipe="networks"),
     "stop-awaited-a-minute": Bug(OVERLAP, recipe="long_stops updates"),
     "stop-not-awaited": Bug(OVERLAP, recipe="updates"),
     "stop-only-signals": Bug(CONVERGES, recipe="containers"),
     "stopping-task-keeps-hostname": Bug(
-        "a hostname leads to its task before that is healthy", recipe="long_stops networks updates"
+        "a hostname leads to its task before that is healthy",
+        recipe="health_checks long_stops networks updates",
     ),
     "stranded-task-stopped": Bug(
         "a task on a down node stays until its replacement has a node",

@@ -11,7 +11,6 @@ from swarm.manager.core import ownership, requests
 from swarm.manager.core.rights import transactions
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.store import Store, View
-from swarm.model.messages import copy_with
 from swarm.simulation.patching import Real, mutant
 
 
@@ -26,10 +25,8 @@ def only_new_row_checked(real: Real, *args: Any) -> list[ownership.RowChange]:
 def rollback_unchecked(real: Real, view: View, user: api.User, made: api.Transaction) -> None:
     """Plant a bug that takes an earlier spec for one that the user may write."""
     states = (change.replace.service.update.state for change in made.changes)
-    if api.UPDATE_STATE_ROLLBACK_STARTED in states:
-        user = copy_with(user)
-        user.spec.host_access = True
-    real(view, user, made)
+    if api.UPDATE_STATE_ROLLBACK_STARTED not in states:
+        real(view, user, made)
 
 
 @mutant(requests._build_attempt)

@@ -43,7 +43,10 @@ class Team:
         for stack_name in STACKS:
             yield from self._write(_ADMIN, *self._draw_request(stack_name, "deploys"))
         while loop.now < until:
-            user = yield from self._create_user()
+            role = api.USER_ROLE_DEPLOYER if rng.random() < 0.9 else api.USER_ROLE_VIEWER
+            stacks = rng.choice(_GRANTS)
+            host_access = role == api.USER_ROLE_DEPLOYER and rng.random() < 0.2
+            user = yield from self._create_user(role, stacks, host_access=host_access)
             while user is not None and loop.now < until and rng.random() < 0.9:
                 yield from self._write(rng.choice((user, user, _ADMIN)), *self._draw_request())
                 yield rng.expovariate(2.5)
@@ -54,16 +57,13 @@ class Team:
         while not isinstance((yield from self._write(_ADMIN, "ends", _remove_all)), control.Done):
             yield 0.5
 
-    def _create_user(self) -> control.Steps:
+    def _create_user(
+        self, role: api.UserRole.ValueType, stacks: list[str], *, host_access: bool
+    ) -> control.Steps:
         """Return the caller of a new user, or None if the cluster doesn't answer."""
-        rng, name = self._rng, f"u{self._requests}"
-        role = api.USER_ROLE_DEPLOYER if rng.random() < 0.9 else api.USER_ROLE_VIEWER
-        spec = api.UserSpec(
-            annotations=api.Annotations(name=name),
-            role=role,
-            stacks=rng.choice(_GRANTS),
-            host_access=role == api.USER_ROLE_DEPLOYER and rng.random() < 0.2,
-        )
+        name = f"u{self._requests}"
+        spec = api.UserSpec(role=role, stacks=stacks, host_access=host_access)
+        spec.annotations.name = name
 
         def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
             token = users.new_token(name, api.TokenRequest(), now_ns, _ADMIN.who)
