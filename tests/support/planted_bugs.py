@@ -64,7 +64,7 @@ CANARY = "an update with a canary reaches no further replica"
 MIGRATED = "no task of a release starts before its job has succeeded"
 UPDATED = ("an update respects its parallelism", CONVERGES)
 
-# The bugs that seeds rarely find are in tests/simulation/test_scripted_bugs.py.
+# The bugs that seeds rarely find are in bug_scripts.py.
 BUGS = {
     "only-new-row-checked": Bug("a user changes only own stacks", recipe="users"),
     "user-without-precondition": Bug("a revoked user changes nothing", recipe="users"),

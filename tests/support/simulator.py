@@ -14,7 +14,7 @@ from tests.support.planted_bugs import BUGS
 SMOKE_SEEDS = range(10)
 GATE_SEEDS = range(10, 20)
 EXTENDED_SEEDS = range(20, 40)
-# These bugs come from different parts of the code. tests/extended/mutants has all bugs.
+# These bugs come from different parts of the code. tests/extended/mutants has many more.
 SMOKE_BUGS = (
     "ack-before-fsync",
     "stale-reads",

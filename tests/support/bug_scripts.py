@@ -1,0 +1,383 @@
+"""Scripts that lead the cluster to the planted bugs that random seeds rarely find."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from unittest.mock import patch
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.validate import networks, service
+from swarm.manager.core.validate.transfers import new_move
+from swarm.model.containers import new_container_spec
+from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
+from swarm.model.networks import NONE
+from swarm.model.scale import Scale
+from swarm.model.stacks import STACK_LABEL
+from swarm.simulation.faults import hostile
+from swarm.simulation.faults.agents import AgentFaults
+from swarm.simulation.faults.new_cluster import force_new_cluster
+from swarm.simulation.invariants import CheckedCluster
+from swarm.simulation.invariants.convergence import why_not_converged
+from swarm.simulation.mutants import MUTANTS
+from swarm.simulation.patching import patched
+from swarm.simulation.scenario import Scenario
+from swarm.simulation.trace import Trace
+from swarm.simulation.violation import Violation
+from swarm.simulation.workloads import notices, transfers
+from swarm.simulation.workloads.client import Client
+from swarm.simulation.workloads.standalone import ContainerUser
+from swarm.simulation.workloads.users import Team
+from swarm.simulation.world import volume_steps
+from swarm.simulation.world.containers import BROKEN_IMAGE
+from swarm.simulation.world.control import Change, Steps
+from swarm.simulation.world.loop import Wait, spawn
+from swarm.simulation.world.machine import ADDRESSES, Machine
+from tests.support.planted_bugs import (
+    CONVERGES,
+    MOVED,
+    OVERLAP,
+    PAUSED,
+    SAME_ANSWER,
+    STARTED_ONCE,
+)
+
+SECOND_NS = 1_000_000_000
+
+Script = Callable[[CheckedCluster, Client], Steps]
+
+
+def new_spec(replicas: int) -> api.ServiceSpec:
+    return api.ServiceSpec(
+        annotations={"name": "web"},
+        task={"container": {"image": "image:0"}},
+        replicated={"replicas": replicas},
+        update={
+            "parallelism": 0,
+            "order": api.UPDATE_ORDER_START_FIRST,
+            "failure_action": api.UPDATE_FAILURE_ACTION_CONTINUE,
+        },
+    )
+
+
+def new_spec_on(machine: Machine) -> api.ServiceSpec:
+    spec = new_spec(replicas=1)
+    spec.task.placement.constraints.append(f"node.id=={machine.name}")
+    return spec
+
+
+def new_container(name: str) -> api.ServiceSpec:
+    spec = new_container_spec()
+    spec.annotations.name, spec.unstarted = name, True
+    spec.task.container.image = "image:0"
+    spec.task.restart.condition = api.RESTART_CONDITION_ANY
+    spec.endpoint.ports.add(target_port=80, published_port=8000)
+    return spec
+
+
+def first_worker(cluster: CheckedCluster) -> Machine:
+    return next(machine for machine in cluster.machines.values() if machine.manager is None)
+
+
+def update(user: Client, change: Callable[[api.ServiceSpec], object]) -> Steps:
+    """Change the spec of the only service, and return its ID."""
+    ((service_id, version, spec),) = yield from user._list_services()
+    spec = deepcopy(spec)
+    change(spec)
+    yield from user._replace_spec(service_id, version, spec)
+    return service_id
+
+
+def await_convergence(cluster: CheckedCluster) -> Steps:
+    """Raise a Violation unless the cluster converges within eight seconds."""
+    deadline = cluster.loop.now + 8.0
+    while problem := why_not_converged(cluster):
+        if cluster.loop.now > deadline:
+            raise Violation(CONVERGES, problem)
+        yield 0.25
+
+
+def roll_back_while_tasks_wait(cluster: CheckedCluster, user: Client) -> Steps:
+    """Roll back slowly, while failed tasks of a start-first update wait for their restart."""
+    spec = new_spec(replicas=3)
+    spec.task.restart.delay_ns = 3 * SECOND_NS
+    broken = deepcopy(spec)
+    broken.task.container.image = BROKEN_IMAGE
+    for config in (spec.update, spec.rollback, broken.rollback):
+        config.CopyFrom(api.UpdateConfig(parallelism=1, delay_ns=10 * SECOND_NS))
+    yield from user.create_service(spec)
+    yield 2.0
+    service_id = yield from update(user, lambda new: new.CopyFrom(broken))
+    yield 1.5
+    # One replica now needs a new task, and the others must wait for their turn in the rollback.
+    containers = next(m.containers for m in cluster.machines.values() if m.containers.running_ids())
+    containers.end_container(containers.running_ids()[0], 1)
+    yield 0.5
+    yield from user._roll_back(service_id)
+    # The invariant allows an overlap as long as one of the last two revisions is start-first.
+    yield from update(user, lambda new: new.annotations.labels.update(a="b"))
+
+
+def scale_a_paused_update(cluster: CheckedCluster, user: Client) -> Steps:
+    """Add a replica after a broken image has paused the update."""
+    spec = new_spec(replicas=3)
+    spec.update.CopyFrom(
+        api.UpdateConfig(parallelism=1, failure_action=api.UPDATE_FAILURE_ACTION_PAUSE)
+    )
+    yield from user.create_service(spec)
+    yield 2.0
+    yield from update(user, lambda new: setattr(new.task.container, "image", BROKEN_IMAGE))
+    yield 4.0
+    yield from update(user, lambda new: setattr(new.replicated, "replicas", 4))
+    yield 2.0
+
+
+def recover_after_a_promotion(cluster: CheckedCluster, user: Client) -> Steps:
+    """Force a new cluster from a log that has membership changes after its snapshot."""
+    yield from user.change_role(first_worker(cluster).name, manager=True)
+    yield 2.0
+    yield from force_new_cluster(cluster, cluster.streams.of("recovery"))
+
+
+def start_task_while_disks_are_full(cluster: CheckedCluster, user: Client) -> Steps:
+    """Make a new task wait for a write that fails. No restart or update rescues the task later."""
+    agents = [machine.agent for machine in cluster.machines.values()]
+    for agent in agents:
+        agent.is_disk_full = True
+    yield from user.create_service(new_spec(replicas=1))
+    while not any(agent.task_ids for agent in agents):
+        yield 0.001
+    # The task waits for its router during the first write, so the retry must fail too.
+    yield 2.5
+    for agent in agents:
+        agent.is_disk_full = False
+    yield from await_convergence(cluster)
+
+
+def forge_huge_description(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let a worker send one description that is too large for a log entry."""
+    worker = first_worker(cluster)
+    description = worker.full_description()
+    count = 3 * NODE_DESCRIPTION_BYTES_MAX // 4_000
+    description.engine.labels.update({str(number): "x" * 4_000 for number in range(count)})
+    worker.agent.forge_message(api.AgentMessage(description=description))
+    yield 1.0
+
+
+def publish_port_on_two_addresses(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let two services publish the same port number, each on its own address."""
+    for number, address in enumerate(ADDRESSES):
+        spec = new_spec(replicas=1)
+        spec.annotations.name = f"web-{number}"
+        spec.endpoint.ports.add(target_port=80, published_port=8080, host_ip=address)
+        yield from user.create_service(spec)
+    yield 2.0
+    yield from await_convergence(cluster)
+
+
+def move_while_copies_fail(cluster: CheckedCluster, user: Client) -> Steps:
+    """Move a database's volumes, although no copy can reach the other node."""
+    yield from user.create_service(transfers._new_spec("ledger", "ledger-data", read_only=False))
+    yield 2.0
+    leader = cluster.leader()
+    assert leader is not None
+    [record] = leader.store.rows(api.VolumeRecord)
+    failure = volume_steps._StepFailed("connection reset")
+    with patch.object(volume_steps.StepRunner, "_send", side_effect=failure):
+        yield from transfers.TransferUser(cluster)._start(
+            new_move, api.TRANSFER_KIND_MOVE, record, ""
+        )
+        yield 5.0
+
+
+def remove_service_while_cut_off(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let a worker miss a service's removal, and return after the managers have forgotten it."""
+    spec = new_spec(replicas=0)
+    spec.endpoint.ports.add(target_port=80)
+    yield from user.create_service(spec)
+    yield 1.0
+    for name in cluster.manager_names():
+        cluster.network.cut_link(name, first_worker(cluster).name)
+    yield from user.remove_named("web")
+    yield 1.0
+    # Managers forget old deletions only when they apply another entry.
+    yield from user.create_service(new_spec(replicas=0))
+    cluster.network.heal_links()
+    yield from await_convergence(cluster)
+
+
+def kill_container_that_restarts(cluster: CheckedCluster, user: Client) -> Steps:
+    """Send the stop signal to a container whose restart policy is "always"."""
+    yield from user.create_service(new_container("app"))
+    owner = ContainerUser(cluster)
+    cluster.checks_at_rest.append(owner.find_problem)
+    for verb in ("start", "SIGTERM"):
+        yield from owner.send_request("app", verb, timeout_s=5.0)
+        yield 4.0
+    yield from await_convergence(cluster)
+
+
+def repeat_refused_request(cluster: CheckedCluster, user: Client) -> Steps:
+    """Ask for a name that is taken, and send the same request again when the name is free."""
+    spec = new_spec(replicas=0)
+    yield from user.create_service(spec)
+    request = Change("twice", lambda view, ids, _: service.create(view, spec, ids, user.name))
+    first = yield from user._caller.write(request)
+    yield from user.remove_named("web")
+    again = yield from user._caller.write(request)
+    cluster.invariants.refusals.check_repeat("twice", first, again)
+
+
+def lose_node_while_receiver_fails(cluster: CheckedCluster, user: Client) -> Steps:
+    """Cause a problem that lasts, and lose the first notices about it."""
+    receiver = notices.Receiver(cluster)
+    spawn(cluster.loop, receiver.run())
+    first_worker(cluster).power_off()
+    with patch.object(receiver, "_receive", return_value="no answer") as receive:
+        while not receive.called:
+            yield 0.1
+    yield 5.0
+    if problem := receiver.find_fault(cluster.leader()):
+        raise Violation(CONVERGES, problem)
+
+
+def return_to_a_stranded_task(cluster: CheckedCluster, user: Client) -> Steps:
+    """Take down the only node that suits a task, and bring it back with the task still running."""
+    worker = first_worker(cluster)
+    yield from user.create_service(new_spec_on(worker))
+    yield 2.0
+    yield from AgentFaults(cluster)._go_down(worker)
+    worker.start_agent()
+    yield from await_convergence(cluster)
+
+
+def crash_agent_during_start(cluster: CheckedCluster, user: Client) -> Steps:
+    """Crash an agent before it learns that a container has started, and return its machine."""
+    worker = first_worker(cluster)
+    yield from user.create_service(new_spec_on(worker))
+    while not worker.containers.by_task:
+        yield 0.001
+    # The managers must not hear of the start, or they would remind the agent of it.
+    for name in cluster.manager_names():
+        cluster.network.cut_link(worker.name, name)
+    yield Wait(worker.containers.next_start())
+    worker.agent.crash()
+    cluster.network.heal_links()
+    return worker
+
+
+def lose_container_after_its_start(cluster: CheckedCluster, user: Client) -> Steps:
+    worker = yield from crash_agent_during_start(cluster, user)
+    worker.containers.remove(*worker.containers.running_ids())
+    worker.start_agent()
+
+
+def end_container_after_its_start(cluster: CheckedCluster, user: Client) -> Steps:
+    worker = yield from crash_agent_during_start(cluster, user)
+    worker.containers.end_container(*worker.containers.running_ids(), 1)
+    worker.start_agent()
+
+
+def place_tasks_on_the_only_fitting_node(cluster: CheckedCluster, user: Client) -> Steps:
+    """Add two replicas one by one, so that the scheduler starts to search at different nodes."""
+    yield from user.create_service(new_spec_on(first_worker(cluster)))
+    yield from await_convergence(cluster)
+    yield from user.scale_named("web", 2)
+    yield from await_convergence(cluster)
+
+
+def fail_with_endless_restart_delay(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let a task fail whose restart delay is the largest that a message can hold."""
+    spec = new_spec(replicas=1)
+    spec.task.container.image = BROKEN_IMAGE
+    spec.task.restart.delay_ns = 2**63 - 1
+    yield from user.create_service(hostile.accepted(spec))
+
+
+def start_two_containers_on_one_port(cluster: CheckedCluster, user: Client) -> Steps:
+    owner = ContainerUser(cluster)
+    cluster.checks_at_rest.append(owner.find_problem)
+    for name in ("first", "second"):
+        yield from user.create_service(new_container(name))
+        yield from owner.send_request(name, "start", timeout_s=5.0)
+        yield from await_convergence(cluster)
+
+
+def run_task_on_internal_network(cluster: CheckedCluster, user: Client) -> Steps:
+    network = api.NetworkSpec(annotations={"name": "back"}, internal=True)
+    yield from user.write("creates", lambda view, ids, _: networks.create(view, network, ids, "me"))
+    spec = new_spec(replicas=1)
+    spec.task.networks.add(network_id="back")
+    yield from user.create_service(spec)
+    yield from await_convergence(cluster)
+
+
+def roll_back_to_host_access(cluster: CheckedCluster, user: Client) -> Steps:
+    """Let a deployer roll back to a spec that only an administrator may write."""
+    spec = new_spec(replicas=0)
+    spec.annotations.name, spec.annotations.labels[STACK_LABEL] = "shop_web", "shop"
+    spec.task.networks.add(network_id=NONE)
+    spec.task.container.capability_add.append("SYS_ADMIN")
+    yield from user.create_service(spec)
+    key = yield from update(user, lambda new: new.task.container.ClearField("capability_add"))
+    team = Team(cluster)
+    deployer = yield from team._create_user(api.USER_ROLE_DEPLOYER, ["shop"], host_access=False)
+    yield from team._write(
+        deployer, "rolls back", lambda view, _, now_ns: service.rollback(view, key, 0, now_ns, "me")
+    )
+
+
+# Maps each planted bug to its script and the invariant that it must violate.
+GATE_SCRIPTS: dict[str, tuple[Script, str]] = {
+    "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
+    "scaling-resumes": (scale_a_paused_update, PAUSED),
+    "recover-without-members": (recover_after_a_promotion, "equal tables at an equal index"),
+    "failed-save-forgotten": (start_task_while_disks_are_full, CONVERGES),
+    "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
+    "shared-port-mixed": (publish_port_on_two_addresses, CONVERGES),
+    "failed-step-ignored": (move_while_copies_fail, MOVED),
+}
+# These run in tests/extended/mutants, which keeps the gate short.
+EXTENDED_SCRIPTS: dict[str, tuple[Script, str]] = {
+    "deletion-lost-on-resume": (remove_service_while_cut_off, CONVERGES),
+    "killed-container-restarts": (kill_container_that_restarts, CONVERGES),
+    "refusal-not-remembered": (repeat_refused_request, SAME_ANSWER),
+    "refusal-tried-again": (repeat_refused_request, SAME_ANSWER),
+    "notice-marked-unsent": (lose_node_while_receiver_fails, CONVERGES),
+    "returned-task-replaced": (return_to_a_stranded_task, "a node that returns keeps its tasks"),
+    "missing-started-again": (lose_container_after_its_start, STARTED_ONCE),
+    "start-not-saved": (lose_container_after_its_start, STARTED_ONCE),
+    "ended-taken-for-created": (
+        end_container_after_its_start,
+        "a finished task is never restarted",
+    ),
+    "start-takes-used-port": (start_two_containers_on_one_port, CONVERGES),
+    "internal-network-open": (run_task_on_internal_network, CONVERGES),
+    "rollback-unchecked": (roll_back_to_host_access, "a deployer gets no host access"),
+    "times-overflow": (fail_with_endless_restart_delay, "decisions do not fail"),
+    "walk-gives-up": (place_tasks_on_the_only_fitting_node, CONVERGES),
+}
+SCRIPTS = GATE_SCRIPTS | EXTENDED_SCRIPTS
+
+
+def run_script(script: Script) -> None:
+    # The workload "networks" gives each node a router.
+    scenario = Scenario(seed=0, workloads=frozenset({"networks"}), task_history_limit=1)
+    scenario.scale = Scale(deletions_kept_s=0.5, scored_nodes=1)
+    cluster = CheckedCluster(scenario, Trace())
+    cluster.start_machines()
+    cluster.loop.run_until(3.0)
+    running = spawn(cluster.loop, script(cluster, Client(cluster, 0)))
+    cluster.loop.run_until(20.0)
+    assert running.done.is_set
+
+
+def check_script(name: str) -> None:
+    """Check that a script passes without its planted bug, and breaks its invariant with it."""
+    script, invariant = SCRIPTS[name]
+    run_script(script)
+    with patched(MUTANTS[name]), pytest.raises(Violation) as raised:
+        run_script(script)
+    assert raised.value.invariant == invariant, raised.value
