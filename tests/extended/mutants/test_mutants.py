@@ -14,8 +14,14 @@ from tests.support.planted_bugs import BUGS
 from tests.support.simulator import check_seed_passes, find_bug, run_simulator
 
 
-# In this order, bugs with the same recipe get the same process, and share the run without a bug.
-@pytest.mark.parametrize("name", sorted(BUGS, key=lambda name: BUGS[name].recipe))
+# Bugs with the same recipe get the same process, so that they share the run without a bug.
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.xdist_group("+".join(bug.recipe) or "drawn"))
+        for name, bug in BUGS.items()
+    ],
+)
 def test_seed_fails_only_with_its_planted_bug(name: str) -> None:
     seed, setup = find_bug(name)
     check_seed_passes(seed, replace(setup, mutant=""))
