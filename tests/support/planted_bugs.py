@@ -171,7 +171,7 @@ BUGS = {
     "node-number-reused": Bug("a node's number isn't reused soon", recipe="visiting_node"),
     "old-migration-counts": Bug(MIGRATED, recipe="releases"),
     "failing-release-succeeds": Bug("a broken release never succeeds", recipe="releases"),
-    "one-stops-all": Bug(*STUCK, recipe="poisoned_services updates"),
+    "one-stops-all": Bug(*STUCK, recipe="poisoned_services rollbacks scaling"),
     "old-session-marks-down": Bug(
         "a connected node isn't marked as down", recipe="drop join_worker"
     ),
