@@ -8,9 +8,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import StoreChange, StoreObject, View, is_down, precondition
 from swarm.manager.core.validate.release_result import Judgement
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
-from swarm.model.stacks import stack_of
 from swarm.model.timers import Wakeups
 
 # A pass looks at this many tasks, which takes about 3 ms.
@@ -21,28 +19,34 @@ class ReleaseRecorder(Controller):
     """Judges a stack's newest release again after each change, until it has a result."""
 
     def __init__(self) -> None:
+        # Only the services of releases that have no result yet are listed.
+        self._stack_by_service: dict[str, str] = {}
         self._dirty_stacks: dict[str, None] = {}
         self._trial_ends = Wakeups[str, int]()
         # The service that kept a stack from succeeding probably still does, so it is judged first.
         self._obstacle_by_stack: dict[str, str] = {}
         self._current: tuple[Judgement, Iterator[None]] | None = None
 
-    def load_row(self, row: StoreObject, view: View, _now: float) -> None:
-        if isinstance(row, api.Service):
-            self.retry_row(row, view)
+    def start(self, view: View) -> None:
+        for release in view.rows(api.Release):
+            if not release.HasField("result"):
+                self.retry_row(release, view)
 
     def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
-        self.retry_row(change.row, view)
+        if self._stack_by_service or change.table == api.TABLE_RELEASE:
+            self.retry_row(change.row, view)
 
     def retry_row(self, row: StoreObject, view: View) -> None:
         if isinstance(row, api.Release):
             self._dirty_stacks[row.stack] = None
+            for entry in row.services:
+                self._stack_by_service.pop(entry.service_id, None)
         elif isinstance(row, api.Node) and is_down(row):
             for task in view.tasks_of_node(row.id):
                 self.retry_row(task, view)
         elif isinstance(row, api.Task | api.Service):
-            spec = current_spec(view, row.service_id if isinstance(row, api.Task) else row.id)
-            if stack := stack_of(spec.annotations.labels):
+            service_id = row.service_id if isinstance(row, api.Task) else row.id
+            if stack := self._stack_by_service.get(service_id):
                 self._dirty_stacks[stack] = None
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
@@ -68,6 +72,7 @@ class ReleaseRecorder(Controller):
             first = self._obstacle_by_stack.pop(stack, "")
             for release in ctx.draft.base.releases_of(stack)[-1:]:
                 if not release.HasField("result"):
+                    self._stack_by_service |= {one.service_id: stack for one in release.services}
                     judgement = Judgement(release, ctx.now_ns)
                     steps = judgement.examine_tasks(ctx.draft.base, first)
                     return judgement, steps
