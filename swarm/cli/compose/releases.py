@@ -12,12 +12,7 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
-from swarm.cli.service.change_flags import (
-    check_format,
-    plan_flags,
-    waiting_flags,
-    warn_of_unused_timeout,
-)
+from swarm.cli.service.change_flags import plan_flags, waiting_flags, warn_of_unused_timeout
 from swarm.cli.service.plan import show_plan
 from swarm.client.operations.history import describe_release, describe_result
 from swarm.model.docker.json_values import rfc3339_nano
@@ -94,7 +89,6 @@ def rollback(
     check_index: int | None,
     format: str | None,
 ) -> int | None:
-    check_format(plan, format)
     request = api.RollbackStackRequest(name=name, to=to or 0, check_index=check_index)
     if plan:
         return show_plan(session.client, [api.PlannedChange(rollback_stack=request)], format)

@@ -22,12 +22,7 @@ from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.image.build import print_build
-from swarm.cli.service.change_flags import (
-    check_format,
-    plan_flags,
-    wait_timeout_flag,
-    warn_of_unused_timeout,
-)
+from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag, warn_of_unused_timeout
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, print_plan
 from swarm.cli.service.values import comma_separated
 from swarm.client import NotFoundError
@@ -95,7 +90,6 @@ def deploy(
     if resolve_image not in ("always", "changed", "never"):
         raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
     read = _load_stack(session, name, **sources)
-    check_format(plan, format)
     client = session.client
     login = partial(registry_auth, session.environment) if with_registry_auth else None
     builds = [replace(b, pull=b.pull or pull, no_cache=b.no_cache or no_cache) for b in read.builds]

@@ -30,7 +30,7 @@ from swarm.cli.framework.flags import (
     option_group,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
+from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag
 from swarm.cli.service.plan import print_plan
 from swarm.client.operations.digests import pin_images
 from swarm.client.operations.service_states import ServiceState, read_states
@@ -126,7 +126,6 @@ _create_flags = option_group(
 def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     stack = _read_request(options, services, flags)
     named = _find_names(stack, services) or stack.names
-    check_format(flags["plan"], flags["format"])
     if flags["plan"]:
         return _plan(options, Deployment.prepare(options.session, stack, flags), named, flags)
     watcher = None

@@ -12,12 +12,7 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import STRING, UINT, docker_bool_option, list_option
 from swarm.cli.framework.session import Session
 from swarm.cli.node.drain import wait_for_drain
-from swarm.cli.service.change_flags import (
-    check_format,
-    plan_flags,
-    wait_timeout_flag,
-    warn_of_unused_timeout,
-)
+from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag, warn_of_unused_timeout
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.values import to_map
 from swarm.client import Client
@@ -70,7 +65,6 @@ def update(
     check_index: int | None,
     format: str | None,
 ) -> int | None:
-    check_format(plan, format)
     availability = availability and availability.lower()
     role = role and role.lower()
     _check_drain_flags(max_unavailable, stop_stateful, move_volumes, availability)

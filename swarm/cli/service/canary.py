@@ -54,7 +54,6 @@ def abort_stack(session: Session, stack: str, **flags: Any) -> int | None:
 def _end_canaries(
     session: Session, request: api.EndCanariesRequest, flags: dict[str, Any]
 ) -> int | None:
-    change_flags.check_format(flags["plan"], flags["format"])
     client, quiet, timeout_ns = session.client, flags["quiet"], flags["wait_timeout"]
     if flags["check_index"] is not None:
         request.check_index = flags["check_index"]

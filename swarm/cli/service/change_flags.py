@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
+from functools import wraps
 from typing import Any
 
 import click
@@ -34,7 +36,7 @@ waiting_flags = flags.option_group(
 plan_flag: flags.Decorator[Any] = flags.docker_bool_option(
     "--plan", help="Show what would change, without changing it (exit code 2: changes)"
 )
-plan_flags = flags.option_group(
+_plan_options = flags.option_group(
     plan_flag,
     click.option(
         "--check-index",
@@ -43,6 +45,21 @@ plan_flags = flags.option_group(
     ),
     click.option("--format", type=flags.STRING, help='Set the format of --plan ("json")'),
 )
+
+
+def plan_flags(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add --plan, --check-index and --format, and reject a wrong use of --format."""
+
+    @wraps(command)
+    def check_format(*, plan: bool, format: str | None, **others: Any) -> Any:
+        if format is not None and not plan:
+            raise CliError("--format goes with --plan", EXIT_USAGE)
+        if format not in (None, "json"):
+            message = f'invalid argument "{format}" for "--format" flag: must be json'
+            raise CliError(message, EXIT_USAGE)
+        return command(plan=plan, format=format, **others)
+
+    return _plan_options(check_format)
 
 
 def wait_limit_s(wait_timeout_ns: int | None) -> float | None:
@@ -55,11 +72,3 @@ def wait_limit_s(wait_timeout_ns: int | None) -> float | None:
 def warn_of_unused_timeout(wait_timeout_ns: int | None, *, detach: bool) -> None:
     if detach and wait_timeout_ns is not None:
         print_warnings(["--wait-timeout has no effect with --detach."])
-
-
-def check_format(plan: bool, format: str | None) -> None:
-    """Raise CliError if --format is given without --plan or isn't "json"."""
-    if format is not None and not plan:
-        raise CliError("--format goes with --plan", EXIT_USAGE)
-    if format not in (None, "json"):
-        raise CliError(f'invalid argument "{format}" for "--format" flag: must be json', EXIT_USAGE)

@@ -11,12 +11,7 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.session import Session
-from swarm.cli.service.change_flags import (
-    check_format,
-    plan_flags,
-    waiting_flags,
-    warn_of_unused_timeout,
-)
+from swarm.cli.service.change_flags import plan_flags, waiting_flags, warn_of_unused_timeout
 from swarm.cli.service.flags import CREATE, UNSUPPORTED_IN_BOTH, spec_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import create_spec
@@ -43,7 +38,6 @@ from swarm.host import regular_file
 @click.argument("command", nargs=-1)
 @click.pass_obj
 def create(session: Session, image: str, command: tuple[str, ...], **flags: Any) -> int | None:
-    check_format(flags["plan"], flags["format"])
     flags["env"] = read_env_flags(flags, session.environment)
     flags["name"] = flags["name"] or random_name()
     spec = create_spec(flags, image, command)

@@ -38,7 +38,6 @@ def scale(
     check_index: int | None,
     format: str | None,
 ) -> int | None:
-    change_flags.check_format(plan, format)
     wanted, client = _parse_scales(services), session.client
     if plan:
         changes = [

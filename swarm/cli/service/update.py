@@ -43,7 +43,6 @@ def _parse_revision(text: str) -> int:
 @click.argument("service")
 @click.pass_obj
 def update(session: Session, service: str, **flags: Any) -> int | None:
-    change_flags.check_format(flags["plan"], flags["format"])
     if flags["rollback"]:
         if _given_flags() != {"rollback"}:
             raise CliError("other flags may not be combined with --rollback")
@@ -139,5 +138,4 @@ def _roll_back(
 @click.argument("service")
 @click.pass_obj
 def rollback(session: Session, service: str, to: int | None, **flags: Any) -> int | None:
-    change_flags.check_format(flags["plan"], flags["format"])
     return _roll_back(session, service, flags, to or 0)
