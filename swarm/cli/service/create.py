@@ -11,12 +11,12 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.session import Session
-from swarm.cli.service.change_flags import plan_flags, waiting_flags, warn_of_unused_timeout
+from swarm.cli.service.change_flags import plan_flags, waiting_flags
 from swarm.cli.service.flags import CREATE, UNSUPPORTED_IN_BOTH, spec_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import create_spec
 from swarm.cli.service.values import resolve_env
-from swarm.cli.service.wait import show_progress
+from swarm.cli.service.wait import report_change
 from swarm.client.operations.digests import pin_images
 from swarm.client.operations.names import random_name
 from swarm.client.registry_logins import registry_auth
@@ -49,15 +49,7 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
         change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
         return show_plan(session.client, [change], flags["format"])
     answer = session.client.services.create(spec, registry_auth=auth)
-    print_warnings(answer.warnings)
-    service_id = answer.service.service.id
-    click.echo(service_id)
-    warn_of_unused_timeout(flags["wait_timeout"], detach=flags["detach"])
-    if not flags["detach"]:
-        quiet, timeout_ns = flags["quiet"], flags["wait_timeout"]
-        show_progress(
-            session.client, answer.service, service_id, quiet=quiet, timeout_ns=timeout_ns
-        )
+    report_change(session.client, answer.service.service.id, answer, flags)
     return None
 
 

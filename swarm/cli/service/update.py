@@ -18,9 +18,7 @@ from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import removals_without_effect, suggest_port_removals, update_spec
 from swarm.cli.service.values import resolve_env
-from swarm.cli.service.wait import show_progress
-from swarm.client import Client
-from swarm.client.operations.deployment_monitor import describe_halted_update
+from swarm.cli.service.wait import report_change
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.services import change_service, plan_change, scale_service
 from swarm.client.registry_logins import registry_auth
@@ -73,37 +71,12 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
         return show_plan(session.client, [planned], flags["format"])
     if _given_flags() == {"replicas"}:
         answer = scale_service(session.client, service, change, check_index)
-        _report_update(session.client, service, answer, flags, scaling=True)
+        report_change(session.client, service, answer, flags, scaling=True)
         return None
     answer = change_service(session.client, service, change, check_index=check_index, login=login)
     print_warnings(warnings)
-    _report_update(session.client, service, answer, flags, scaling=keeps_tasks)
+    report_change(session.client, service, answer, flags, scaling=keeps_tasks)
     return None
-
-
-def _report_update(
-    client: Client,
-    service: str,
-    answer: api.UpdateServiceResponse,
-    flags: Mapping[str, Any],
-    *,
-    scaling: bool = False,
-) -> None:
-    """Print the manager's warnings, then wait for the service unless --detach is given."""
-    print_warnings(answer.warnings)
-    click.echo(service)
-    change_flags.warn_of_unused_timeout(flags["wait_timeout"], detach=flags["detach"])
-    if flags["detach"] and scaling:
-        print_warnings(describe_halted_update(answer.service.service))
-    if not flags["detach"]:
-        show_progress(
-            client,
-            answer.service,
-            service,
-            quiet=flags["quiet"],
-            timeout_ns=flags["wait_timeout"],
-            scaling=scaling,
-        )
 
 
 def _given_flags() -> set[str]:
@@ -121,7 +94,7 @@ def _roll_back(
         planned = plan_change(client, service, None, check_index, rollback_to)
         return show_plan(client, [planned], flags["format"])
     answer = change_service(client, service, None, rollback_to=rollback_to, check_index=check_index)
-    _report_update(client, service, answer, flags)
+    report_change(client, service, answer, flags)
     return None
 
 

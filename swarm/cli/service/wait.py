@@ -4,18 +4,39 @@ import shutil
 import sys
 from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager
+from typing import Any
 
 import click
 
 from swarm import api
 from swarm.cli.framework.errors import print_warnings
 from swarm.cli.output.progress import ProgressDisplay
-from swarm.cli.service.change_flags import wait_limit_s
+from swarm.cli.service.change_flags import wait_limit_s, warn_of_unused_timeout
 from swarm.client import Client
 from swarm.client.operations.convergence import check_stopped, wait_for_service, wait_for_services
+from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.progress import Convergence
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.updates import is_rolling_back
+
+
+def report_change(
+    client: Client,
+    name: str,
+    answer: api.CreateServiceResponse | api.UpdateServiceResponse,
+    flags: Mapping[str, Any],
+    *,
+    scaling: bool = False,
+) -> None:
+    """Print the manager's warnings, then wait for the service unless --detach is given."""
+    view, quiet, timeout_ns = answer.service, flags["quiet"], flags["wait_timeout"]
+    print_warnings(answer.warnings)
+    click.echo(name)
+    warn_of_unused_timeout(timeout_ns, detach=flags["detach"])
+    if not flags["detach"]:
+        show_progress(client, view, name, quiet=quiet, timeout_ns=timeout_ns, scaling=scaling)
+    elif scaling:
+        print_warnings(describe_halted_update(view.service))
 
 
 def show_progress(

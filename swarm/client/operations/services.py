@@ -32,7 +32,7 @@ def change_service(
     """
 
     def try_update() -> api.UpdateServiceResponse:
-        request = _build_request(client, reference, change, rollback_to, check_index)
+        request = plan_change(client, reference, change, check_index, rollback_to).update_service
         if login is not None:
             request.registry_auth = login(request.spec.task.container.image)
         return client.services.update(request)
@@ -54,27 +54,23 @@ def scale_service(
         is_autoscaled = policy_of(found.spec) is not None and not is_scaled_to_zero(spec)
         if spec == found.spec or is_autoscaled:
             return api.UpdateServiceResponse(service=found, warnings=warn_of_ignored_count(spec))
-        request = api.UpdateServiceRequest(
-            service_id=found.service.id,
-            version=found.service.meta.version,
-            spec=spec,
-            check_index=check_index,
-        )
-        return client.services.update(request)
+        return client.services.update(_build_request(found, spec, check_index))
 
     return retry_on_conflict(try_update)
 
 
 def _build_request(
-    client: Client, reference: str, change: Change | None, rollback_to: int, check_index: int | None
+    found: api.ServiceView,
+    spec: api.ServiceSpec | None,
+    check_index: int | None,
+    rollback_to: int = 0,
 ) -> api.UpdateServiceRequest:
-    """Fetch the service's current spec and build the update request from it."""
-    found = client.services.get(reference)
+    """Build the request that gives a service this spec, or rolls it back if `spec` is None."""
     return api.UpdateServiceRequest(
         service_id=found.service.id,
         version=found.service.meta.version,
-        spec=None if change is None else change(found.spec),
-        rollback=change is None,
+        spec=spec,
+        rollback=spec is None,
         rollback_to=rollback_to,
         check_index=check_index,
     )
@@ -88,8 +84,9 @@ def plan_change(
     rollback_to: int = 0,
 ) -> api.PlannedChange:
     """Return the request that `change_service` would send, for `client.cluster.plan`."""
-    request = _build_request(client, reference, change, rollback_to, check_index)
-    return api.PlannedChange(update_service=request)
+    found = client.services.get(reference)
+    spec = None if change is None else change(found.spec)
+    return api.PlannedChange(update_service=_build_request(found, spec, check_index, rollback_to))
 
 
 def scale_to(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
