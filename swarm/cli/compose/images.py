@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ import click
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import (
     STRING,
     docker_bool_option,
@@ -26,7 +27,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.image.build import parse_build_args, print_build
 from swarm.cli.image.group import pull_image
 from swarm.cli.output.tables import Column, print_list
-from swarm.client import Client, SwarmError
+from swarm.client import Client
 from swarm.client.operations.images import find_image
 from swarm.client.operations.service_states import read_states
 from swarm.client.operations.stack_builds import build_images, build_stack
@@ -165,14 +166,10 @@ def pull(
         for spec in stack.services
         if not named or include_deps or spec.annotations.name in named
     }
-    errors: list[str] = []
-    for image in sorted(images - built):
-        try:
-            pull_image(options.session, image, quiet=quiet)
-        except SwarmError as error:
-            errors.append(error.message)
-    if errors:
-        raise CliError("\n".join(errors), 0 if ignore_pull_failures else 1)
+    try:
+        try_each(sorted(images - built), partial(pull_image, options.session, quiet=quiet))
+    except CliError as error:
+        raise CliError(error.message, 0 if ignore_pull_failures else 1) from None
 
 
 @docker_command("images", help="List images used by the created containers")
@@ -203,8 +200,7 @@ def images(
 def _describe_image(client: Client, name: str) -> dict[str, object]:
     """Return the table cells for an image. Its ID and size are known only if the cluster has it."""
     stored = find_image(client, name)
-    tagged = reference.parse(name.partition("@")[0]).with_default_tag().familiar
-    repository, _, tag = tagged.rpartition(":")
+    repository, _, tag = reference.short_name(name.partition("@")[0]).rpartition(":")
     return {
         "Repository": repository,
         "Tag": tag,

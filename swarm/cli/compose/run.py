@@ -29,8 +29,9 @@ from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import CAPABILITY, ENV, PORT
 from swarm.cli.service.mount_flag import parse_volume_flag
 from swarm.cli.service.values import merge_env, to_map, updated_capabilities
-from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
+from swarm.client.operations.service_states import get_existing
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.command_words import split_command
 from swarm.compose.dialect import Dialect
@@ -183,9 +184,5 @@ def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[
 
 def _check_name_free(client: Client, name: str, declared: Sequence[str]) -> None:
     """Raise CliError if a service has this name, because deploying would overwrite it."""
-    try:
-        is_taken = name in declared or client.services.get(name).service.name == name
-    except NotFoundError:
-        is_taken = False
-    if is_taken:
+    if name in declared or any(view.service.name == name for view in get_existing(client, [name])):
         raise CliError(f"The name {name} is already in use. Choose another one with --name.")

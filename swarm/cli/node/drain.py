@@ -12,10 +12,11 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.plan import replica_name
-from swarm.cli.service.wait import new_display
+from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.cli.volume.transfers import describe_result, show_restart, show_transfer
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.names import natural_key
+from swarm.client.operations.service_states import get_existing
 from swarm.client.operations.transfers import DrainMoves, check_succeeded
 from swarm.model.modes import is_job
 from swarm.model.tasks import is_desired_running, is_terminal
@@ -42,12 +43,8 @@ def wait_for_drain(
     """
     # A large volume takes hours, so moves have no default limit.
     timeout_s = None if moves and timeout_ns is None else wait_limit_s(timeout_ns)
-    try:
+    with explain_interrupt(f"node ps {name}"):
         services = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
-    except KeyboardInterrupt:
-        click.echo("Operation continuing in background.")
-        click.echo(f"Use `swarmctl node ps {name}` to check progress.")
-        raise
     show_restart(client, services, quiet=quiet)
     click.echo(f"verify: Node {name} is empty")
 
@@ -149,10 +146,6 @@ def _progress_line(client: Client, left: Sequence[api.Task], volumes: Sequence[s
 
 def _pending_reasons(client: Client, left: Iterable[api.Task]) -> Iterable[str]:
     """Yield the reasons why replacement tasks can't be scheduled."""
-    for service_id in dict.fromkeys(task.service_id for task in left):
-        try:
-            found = client.services.get(service_id).service
-        except NotFoundError:
-            continue
-        if found.pending.message:
-            yield f"{found.name}: {found.pending.message.removesuffix('.')}"
+    for view in get_existing(client, dict.fromkeys(task.service_id for task in left)):
+        if message := view.service.pending.message:
+            yield f"{view.service.name}: {message.removesuffix('.')}"

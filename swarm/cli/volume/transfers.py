@@ -22,6 +22,7 @@ from swarm.client.operations.transfers import (
     wait_for_restart,
     wait_for_transfer,
 )
+from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_transfer, kind_name, name_volumes
 from swarm.model.units import (
     NS_PER_MS,
@@ -63,9 +64,7 @@ def cancel_transfers(client: Client, request: api.CreateTransferRequest, *, plan
 
 
 def preview_transfer(client: Client, request: api.CreateTransferRequest) -> api.TransferView:
-    dry_run = api.CreateTransferRequest(dry_run=True)
-    dry_run.MergeFrom(request)
-    return client.transfers.create(dry_run)
+    return client.transfers.create(copy_with(request, dry_run=True))
 
 
 def print_transfer_plan(lines: Iterable[str]) -> int:

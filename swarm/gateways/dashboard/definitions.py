@@ -34,10 +34,9 @@ def read_deployed_specs(client: Client, stack: str) -> _Specs:
     # Other people's specs arrive without most fields. This call is refused for their stacks.
     with suppress(NotFoundError):
         client.stacks.history(stack)
-    views = sorted(services_of(client, stack), key=lambda view: view.service.name)
     return {
         view.service.name: view.spec
-        for view in views
+        for view in services_of(client, stack)
         if ONE_OFF_OF_LABEL not in view.spec.annotations.labels
     }
 
