@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
 from contextlib import suppress
 
 from swarm import api
@@ -12,7 +11,7 @@ from swarm.client.operations.logs import follow_logs
 from swarm.client.operations.runs import await_end, watch_container
 from swarm.gateways.engine_api import protocol
 from swarm.gateways.engine_api.containers.lookup import container_of, running_task
-from swarm.gateways.engine_api.containers.stdio import Relay, Streams, detach_keys
+from swarm.gateways.engine_api.containers.stdio import Relay, Streams, Write, detach_keys
 from swarm.model.containers import Container, is_stopped
 from swarm.model.tasks import is_terminal
 
@@ -35,18 +34,15 @@ def _attach_container(request: protocol.Request) -> protocol.Hijack:
     replays = request.get_bool("logs") and not streams.stdin and container.state != "created"
     client, relay = request.client.clone(), Relay()
 
+    def talk(write: Write) -> None:
+        if replays:
+            _replay_log(client, container, write, follow=follows)
+        elif follows and (task_id := _await_run(client, container)):
+            end = relay.exchange(client, api.AttachStart(reference=task_id), write)
+            if container.spec.remove_after_ns and end.HasField("exit_code"):
+                _remove_once_ended(shared, container, task_id)
+
     def serve(connection: socket.socket) -> None:
-        def write(stream: int, data: bytes) -> None:
-            connection.sendall(streams.encode(stream, data))
-
-        def talk() -> None:
-            if replays:
-                _replay_log(client, container, write, follow=follows)
-            elif follows and (task_id := _await_run(client, container)):
-                end = relay.exchange(client, api.AttachStart(reference=task_id), write)
-                if container.spec.remove_after_ns and end.HasField("exit_code"):
-                    _remove_once_ended(shared, container, task_id)
-
         _container_id_by_relay[relay] = container.id
         try:
             relay.serve(client, connection, streams, talk)
@@ -85,9 +81,7 @@ def _remove_once_ended(client: Client, container: Container, task_id: str) -> No
             client.services.remove(container.service.id)
 
 
-def _replay_log(
-    client: Client, container: Container, write: Callable[[int, bytes], None], *, follow: bool
-) -> None:
+def _replay_log(client: Client, container: Container, write: Write, *, follow: bool) -> None:
     options = api.LogOptions(follow=follow, tail=-1, stdout=True, stderr=True, until_stopped=True)
     for answer in follow_logs(client, [container.service.id], options):
         for line in answer.lines:

@@ -10,13 +10,13 @@ import secrets
 import socket
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from functools import partial
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.gateways.engine_api import protocol
 from swarm.gateways.engine_api.containers.lookup import container_of, running_task
-from swarm.gateways.engine_api.containers.stdio import Relay, Streams, detach_keys
+from swarm.gateways.engine_api.containers.stdio import Relay, Streams, Write, detach_keys
 from swarm.model.docker import json_values
 
 # The number of exec instances to retain, so that clients can fetch the exit code afterwards.
@@ -43,13 +43,9 @@ class ExecInstance:
 
     def run_attached(self, client: Client, connection: socket.socket) -> None:
         """Run the command until it exits or the client disconnects. Send errors to the client."""
+        self.relay.serve(client, connection, self.streams, partial(self.run, client))
 
-        def write(stream: int, data: bytes) -> None:
-            connection.sendall(self.streams.encode(stream, data))
-
-        self.relay.serve(client, connection, self.streams, lambda: self.run(client, write))
-
-    def run(self, client: Client, write: Callable[[int, bytes], object]) -> None:
+    def run(self, client: Client, write: Write) -> None:
         """Run the command and record its exit code. Raise SwarmError if it can't be run."""
         self.is_running, code = True, _CANNOT_RUN
         try:
@@ -109,9 +105,7 @@ def _start_exec(request: protocol.Request) -> protocol.Hijack | None:
     # whether the command has a TTY.
     command.streams.raw = json_values.get_bool(request.body, "Tty")
     return protocol.Hijack(
-        client,
-        command.streams.content_type,
-        lambda connection: command.run_attached(client, connection),
+        client, command.streams.content_type, partial(command.run_attached, client)
     )
 
 

@@ -22,6 +22,9 @@ _DISCONNECT_POLL_S = 1.0
 # How long to wait for the client to disconnect after the process exits.
 _CLOSE_TIMEOUT_S = 5.0
 
+# Sends output to the Docker client. It takes the number of a stream, and the data.
+Write = Callable[[int, bytes], None]
+
 
 @dataclass
 class Streams:
@@ -71,30 +74,36 @@ class Relay:
                 self._input.put_nowait(api.AttachInput(size=self._size))
 
     def serve(
-        self, client: Client, connection: socket.socket, streams: Streams, talk: Callable[[], None]
+        self,
+        client: Client,
+        connection: socket.socket,
+        streams: Streams,
+        talk: Callable[[Write], None],
     ) -> None:
         """Call `talk` while a thread forwards stdin from `connection`, then close the connection.
 
         If the Docker client disconnects or detaches, the gRPC `client` is closed to interrupt
         `talk`.
         """
+
+        def write(stream: int, data: bytes) -> None:
+            connection.sendall(streams.encode(stream, data))
+
         typing = threading.Thread(
             target=self._forward_stdin, args=(client, connection, streams), daemon=True
         )
         typing.start()
         try:
-            talk()
+            talk(write)
         except (SwarmError, ValueError) as error:  # A closed channel raises ValueError.
             if not self._client_left:
-                connection.sendall(streams.encode(protocol.STDERR, f"{error}\n".encode()))
+                write(protocol.STDERR, f"{error}\n".encode())
         finally:
             _close_gracefully(connection)
             typing.join()
             self._input = queue.Queue()
 
-    def exchange(
-        self, client: Client, start: api.AttachStart, write: Callable[[int, bytes], object]
-    ) -> api.AttachExit:
+    def exchange(self, client: Client, start: api.AttachStart, write: Write) -> api.AttachExit:
         """Attach to a process, pass its output to `write`, and return how the process ended."""
         try:
             for output in client.tasks.attach(self._input_messages(start)):
