@@ -6,7 +6,7 @@ dies. These functions only add the wait for the outcome.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from itertools import chain
 from signal import SIGKILL
@@ -111,6 +111,22 @@ def kill_task(client: Client, task: api.Task, signal: str = "SIGKILL") -> list[s
     number = parse_signal(signal)
     client.containers.kill(task.id, signal)
     return _await_end(client, task.service_id, [task.id]) if number == SIGKILL else []
+
+
+def edit_container(
+    client: Client, container: Container, change: Callable[[api.ServiceSpec], object]
+) -> api.ServiceView:
+    """Change a container's spec without waiting. A container that has exited stays stopped."""
+
+    def edit_spec(spec: api.ServiceSpec) -> None:
+        change(spec)
+        # Skip the five seconds that an update normally spends watching the new task for failures,
+        # so that the command returns sooner.
+        spec.update.monitor_ns = 0
+        if container.state == "exited":
+            spec.replicated.replicas = 0  # The new spec would start the container otherwise.
+
+    return client.services.edit(container.service.id, edit_spec).service
 
 
 def require_stopped(warnings: Sequence[str]) -> None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from swarm import api
 from swarm.client import Client, InUseError, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import IsServiceError, find_container, list_containers
+from swarm.client.operations.containers import edit_container
 from swarm.client.operations.convergence import wait_for_service
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.names import natural_key
@@ -74,7 +75,7 @@ def connect_container(client: Client, container: str, reference: api.NetworkRefe
             raise SwarmError(f"container {container} is already attached to network {network}")
         spec.task.networks.append(copy_with(reference, network_id=network_id))
 
-    _edit_container(client, container, add_network, f"--network-add {network}")
+    _change_networks(client, container, add_network, f"--network-add {network}")
 
 
 def disconnect_container(client: Client, network: str, container: str) -> None:
@@ -87,10 +88,10 @@ def disconnect_container(client: Client, network: str, container: str) -> None:
             raise SwarmError(f"container {container} is not connected to network {network}")
         del spec.task.networks[joined_ids.index(network_id)]
 
-    _edit_container(client, container, remove_network, f"--network-rm {network}")
+    _change_networks(client, container, remove_network, f"--network-rm {network}")
 
 
-def _edit_container(
+def _change_networks(
     client: Client, container: str, change: Callable[[api.ServiceSpec], None], suggested_flag: str
 ) -> None:
     """Change a container's spec, and wait until the change has taken effect.
@@ -104,18 +105,7 @@ def _edit_container(
             f"{container} wasn't started with `swarmctl run`. To change a service's networks, run "
             f"`swarmctl service update {suggested_flag} SERVICE`."
         ) from None
-    has_exited = found.state == "exited"
-
-    def edit_spec(spec: api.ServiceSpec) -> None:
-        change(spec)
-        # Skip the five seconds that an update normally spends watching the new task for failures,
-        # so that the command returns sooner.
-        spec.update.monitor_ns = 0
-        if has_exited:
-            # Scale to zero. Otherwise, changing the spec would restart the exited container.
-            spec.replicated.replicas = 0
-
-    edited = client.services.edit(found.service.id, edit_spec).service.service
+    edited = edit_container(client, found, change).service
     if found.spec.unstarted:
         # Wait until the updated task exists. Otherwise a following `start` could run the old task,
         # which has the old networks.

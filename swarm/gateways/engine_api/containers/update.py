@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.client import Client
+from swarm.client.operations.containers import edit_container
 from swarm.client.operations.runs import watch_briefly
 from swarm.gateways.engine_api.containers.config import update_host_config
 from swarm.gateways.engine_api.containers.lookup import container_of, require_standalone
@@ -32,11 +33,8 @@ def _update_container(request: Request) -> Json:
 
     def change(spec: api.ServiceSpec) -> None:
         warnings[:] = update_host_config(spec, request.body)
-        spec.update.monitor_ns = 0
-        if container.state == "exited":
-            spec.replicated.replicas = 0  # The new spec would start the container otherwise.
 
-    edited = client.services.edit(container.service.id, change).service
+    edited = edit_container(client, container, change)
     if edited.spec.task.resources != container.spec.task.resources and container.state != "exited":
         is_replaced = _await_replacement(client, container, edited.service.task_revision)
         if container.state == "running":
