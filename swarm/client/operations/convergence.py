@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
@@ -17,6 +16,7 @@ from swarm.client.operations.deployment_monitor import (
     describe_lost_task,
 )
 from swarm.client.operations.progress import Convergence, ServiceProgress
+from swarm.client.operations.runs import limit_time
 from swarm.client.operations.service_states import (
     ServiceState,
     await_change,
@@ -168,17 +168,10 @@ def _read_last_lines(client: Client, task: api.Task) -> list[str]:
     """Return the end of a task's log, or nothing if it can't be read."""
     options = api.LogOptions(tail=_LOG_LINES, stdout=True, stderr=True)
     lines = deque[bytes](maxlen=_LOG_LINES)
-    # A closed channel raises ValueError.
-    with client.clone() as reader, suppress(SwarmError, ValueError):
-        timer = threading.Timer(_LOG_TIMEOUT_S, reader.close)
-        timer.daemon = True
-        timer.start()
-        try:
-            request = api.ServiceLogsRequest(references=[task.id], options=options)
-            for answer in reader.services.logs(request):
-                lines.extend(line.data[:_LOG_LINE_BYTES_MAX] for line in answer.lines)
-        finally:
-            timer.cancel()
+    request = api.ServiceLogsRequest(references=[task.id], options=options)
+    with suppress(SwarmError), limit_time(client, _LOG_TIMEOUT_S) as reader:
+        for answer in reader.services.logs(request):
+            lines.extend(line.data[:_LOG_LINE_BYTES_MAX] for line in answer.lines)
     # A container's control characters must not reach the user's terminal.
     texts = (line.decode(errors="replace").expandtabs() for line in lines)
     return ["".join(filter(str.isprintable, text)) for text in texts]

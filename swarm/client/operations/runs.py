@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -27,14 +28,12 @@ class Runs:
     stored_ids: set[str] = field(default_factory=set[str])
 
 
-def await_end(
-    client: Client, container: Container, task_id: str, timeout_s: float = REPORT_TIMEOUT_S
-) -> api.Task | None:
+def await_end(client: Client, container: Container, task_id: str) -> api.Task | None:
     """Wait for a task to reach a terminal state, and return the task.
 
-    Return None if the task is deleted, or if it hasn't ended within `timeout_s` seconds.
+    Return None if the task is deleted, or if it hasn't ended within `REPORT_TIMEOUT_S`.
     """
-    for runs in watch_briefly(client, container, timeout_s):
+    for runs in watch_briefly(client, container, REPORT_TIMEOUT_S):
         task = runs.tasks.get(task_id)
         if task is None or is_terminal(task):
             return task
@@ -43,13 +42,20 @@ def await_end(
 
 def watch_briefly(client: Client, container: Container, timeout_s: float) -> Iterator[Runs]:
     """Like `watch_container`, but stop after at most `timeout_s` seconds."""
-    with client.clone() as watching:
-        timer = threading.Timer(timeout_s, watching.close)
+    with limit_time(client, timeout_s) as watching:
+        yield from watch_container(watching, container)
+
+
+@contextmanager
+def limit_time(client: Client, timeout_s: float) -> Generator[Client]:
+    """Yield a clone of the client. After `timeout_s`, its calls end the block without an error."""
+    with client.clone() as limited:
+        timer = threading.Timer(timeout_s, limited.close)
         timer.daemon = True
         deadline = time.monotonic() + timeout_s
         timer.start()
         try:
-            yield from watch_container(watching, container)
+            yield limited
         except (SwarmError, ValueError):  # A closed channel raises ValueError.
             if time.monotonic() < deadline:
                 raise
