@@ -52,19 +52,15 @@ def service(
 
 def _revision_rows(answer: api.ServiceHistoryResponse) -> list[dict[str, object]]:
     """Return one table row per revision, newest first."""
-    rows: list[dict[str, object]] = []
-    earlier: list[api.ServiceRevision] = []
-    for row in answer.revisions:
-        at_ns = row.meta.created_at_ns
-        rows.append(
-            {
-                "Revision": row.revision,
-                "Current": row.revision == answer.service.revision,
-                "CreatedAt": rfc3339_nano(at_ns),
-                "CreatedSince": time_ago(at_ns),
-                "CreatedBy": author_of(row),
-                "Changes": describe_revision(row, earlier),
-            }
-        )
-        earlier.append(row)
+    rows: list[dict[str, object]] = [
+        {
+            "Revision": row.revision,
+            "Current": row.revision == answer.service.revision,
+            "CreatedAt": rfc3339_nano(row.meta.created_at_ns),
+            "CreatedSince": time_ago(row.meta.created_at_ns),
+            "CreatedBy": author_of(row),
+            "Changes": describe_revision(row, answer.revisions[:index]),
+        }
+        for index, row in enumerate(answer.revisions)
+    ]
     return rows[::-1]

@@ -8,14 +8,11 @@ import click
 
 from swarm import api
 from swarm.cli.framework.errors import print_warnings
-from swarm.cli.service.plan import change_lines
 from swarm.cli.service.wait import show_stack_progress
 from swarm.client import Client
 from swarm.client.operations import stacks
 from swarm.client.operations.convergence import wait_for_removal
-from swarm.client.operations.plans import NOUN_BY_TABLE, find_changes
-from swarm.client.operations.stacks import plan_stack
-from swarm.compose.stack import Stack
+from swarm.client.operations.plans import NOUN_BY_TABLE
 
 _PROGRESS_VERBS = {
     api.STACK_ACTION_CREATED: "Creating",
@@ -49,19 +46,6 @@ def await_deployment(
     )
     removed = [change for change in changes if change.action == api.STACK_ACTION_REMOVED]
     wait_for_removal(client, [one.id for one in removed if one.table == api.TABLE_SERVICE])
-
-
-def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
-    """Compare the deployed stack with its Compose files and print the differences.
-
-    Return True if they differ.
-    """
-    answer, warnings = plan_stack(client, stack, prune=prune)
-    print_warnings(warnings)
-    diffs, _ = find_changes(answer)
-    lines = change_lines(answer, diffs, only_updates=True)
-    click.echo("\n".join(lines) or f"Stack {stack.name} is up to date.")
-    return bool(lines)
 
 
 def print_changes(changes: Sequence[api.StackChange]) -> None:

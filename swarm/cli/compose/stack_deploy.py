@@ -10,12 +10,7 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import (
-    await_deployment,
-    print_changes,
-    print_deployment,
-)
-from swarm.cli.compose.deploy import diff as show_diff
+from swarm.cli.compose.deploy import await_deployment, print_changes, print_deployment
 from swarm.cli.compose.files import file_flags, print_notes
 from swarm.cli.framework.command import docker_command, was_given
 from swarm.cli.framework.errors import CliError, print_warnings, try_each
@@ -23,10 +18,11 @@ from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.image.build import print_build
 from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag, warn_of_unused_timeout
-from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, print_plan
+from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, change_lines, print_plan
 from swarm.cli.service.values import comma_separated
 from swarm.client import NotFoundError
 from swarm.client.operations.convergence import wait_for_removal
+from swarm.client.operations.plans import find_changes
 from swarm.client.operations.stack_builds import build_stack
 from swarm.client.operations.stacks import (
     load_stack,
@@ -124,8 +120,12 @@ def deploy(
 @click.pass_obj
 def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
     read = _load_stack(session, name, **sources)
-    differs = show_diff(session.client, read, prune=prune)
-    raise click.exceptions.Exit(EXIT_CHANGES if differs else EXIT_NOTHING_TO_DO)
+    answer, warnings = plan_stack(session.client, read, prune=prune)
+    print_warnings(warnings)
+    diffs, _ = find_changes(answer)
+    lines = change_lines(answer, diffs, only_updates=True)
+    click.echo("\n".join(lines) or f"Stack {name} is up to date.")
+    raise click.exceptions.Exit(EXIT_CHANGES if lines else EXIT_NOTHING_TO_DO)
 
 
 @docker_command(
