@@ -9,8 +9,9 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.session import Session
+from swarm.cli.framework.verbs import remove_command
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.model.limits import CHANNEL_URL_LENGTH_MAX
 from swarm.model.stacks import stack_of
@@ -62,11 +63,7 @@ def ls(session: Session, format: str | None, quiet: bool) -> None:
     print_list(map(_to_row, channels), _COLUMNS, format=format, quiet=quiet)
 
 
-@notify.command("rm", aliases=("remove",), help="Remove one or more channels")
-@click.argument("references", metavar="CHANNEL", nargs=-1, required=True)
-@click.pass_obj
-def rm(session: Session, references: tuple[str, ...]) -> None:
-    act_on_each(references, session.client.channels.remove)
+notify.add_command(remove_command("channel", lambda client, name: client.channels.remove(name)))
 
 
 @notify.command("test", help="Send a test message to a channel")

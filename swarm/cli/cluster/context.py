@@ -151,11 +151,8 @@ def _create_context(environment: Mapping[str, str], new: contexts.Context) -> No
         )
     if name in contexts.list_names(environment):
         raise CliError(f'context "{name}" already exists')
-    try:
-        folder = contexts.contexts_dir(environment) / name
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    except OSError as error:
-        raise CliError(f"{error.filename}: {error.strerror}") from error
+    folder = contexts.contexts_dir(environment) / name
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if new.token:
         write_atomically(folder / contexts.TOKEN_FILE, new.token.encode(), 0o600)
     meta = {"description": new.description, "hosts": list(new.hosts)}
