@@ -74,28 +74,17 @@ def _parse_trial_ns(text: str) -> int:
     return trial_ns
 
 
+def _one_of(*choices: str) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        if text not in choices:
+            raise ValueError(f"it must be {', '.join(choices[:-1])} or {choices[-1]}")
+        return text
+
+    return parse
+
+
 def _parse_switch(text: str) -> bool:
-    if text not in ("true", "false"):
-        raise ValueError("it must be true or false")
-    return text == "true"
-
-
-def _parse_drill_choice(text: str) -> str:
-    if text not in ("check", "accept"):
-        raise ValueError("it must be check or accept")
-    return text
-
-
-def _parse_overlap(text: str) -> str:
-    if text not in ("skip", "replace"):
-        raise ValueError("it must be skip or replace")
-    return text
-
-
-def _parse_auto_switch(text: str) -> str:
-    if text not in ("auto", "true", "false"):
-        raise ValueError("it must be auto, true or false")
-    return text
+    return _one_of("true", "false")(text) == "true"
 
 
 def _parse_target_nano_cpus(text: str) -> int:
@@ -147,7 +136,7 @@ def _parse_pause_ns(text: str) -> int:
 
 
 # With "accept", the drill lists the service's findings, but doesn't fail because of them.
-DRILL = Setting("swarm.drill", "check", _parse_drill_choice, example="accept")
+DRILL = Setting("swarm.drill", "check", _one_of("check", "accept"), example="accept")
 # A longer limit would keep an application down long after its database is back (KEP-4603).
 RESTART_MAX_DELAY = Setting("swarm.restart.max-delay", "1m", _parse_delay_ns)
 # If true, the service's program can share a volume with other writers.
@@ -163,11 +152,15 @@ _JOBS = ("replicated job", "global job")
 SCHEDULE = Setting("swarm.schedule", "manual", parse_expression, '"30 2 * * *" or @daily', _JOBS)
 SCHEDULE_TIMEZONE = Setting("swarm.schedule.timezone", "UTC", load_zone, "Europe/Berlin", _JOBS)
 # Says what happens if a run is due while the last one is still working.
-SCHEDULE_OVERLAP = Setting("swarm.schedule.overlap", "skip", _parse_overlap, modes=_JOBS)
+SCHEDULE_OVERLAP = Setting(
+    "swarm.schedule.overlap", "skip", _one_of("skip", "replace"), modes=_JOBS
+)
 # A run that was missed starts at most this late.
 SCHEDULE_CATCH_UP = Setting("swarm.schedule.catch-up", "1h", _parse_delay_ns, modes=_JOBS)
 # With "auto", tasks move only if the service has several replicas and a health check.
-REBALANCE = Setting("swarm.rebalance", "auto", _parse_auto_switch, modes=("replicated",))
+REBALANCE = Setting(
+    "swarm.rebalance", "auto", _one_of("auto", "true", "false"), modes=("replicated",)
+)
 # The CPUs that each task should use on average. This label turns autoscaling on.
 AUTOSCALE_CPU = Setting("swarm.autoscale.cpu", "", _parse_target_nano_cpus, "0.5", ("replicated",))
 AUTOSCALE_MIN = Setting("swarm.autoscale.min", "1", _parse_replicas, modes=("replicated",))
