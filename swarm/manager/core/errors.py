@@ -1,11 +1,15 @@
 """Errors for rejected requests, with a message for the user and a code for the API."""
 
+from collections.abc import Callable
 from enum import Enum
+from typing import TypeVar
 
 from swarm import api
 from swarm.model.limits import ERROR_LENGTH_MAX
 
 _GAP = " ... "
+_Value = TypeVar("_Value")
+_Result = TypeVar("_Result")
 
 
 class ErrorCode(Enum):
@@ -52,6 +56,14 @@ def _shorten(message: str) -> str:
         return message
     kept = (ERROR_LENGTH_MAX - len(_GAP)) // 2
     return message[:kept] + _GAP + message[-kept:]
+
+
+def apply_rule(rule: Callable[[_Value], _Result], value: _Value) -> _Result:
+    """Call a check or a parser, and raise its ValueError as an InvalidRequest."""
+    try:
+        return rule(value)
+    except ValueError as error:
+        raise InvalidRequest(str(error)) from None
 
 
 def out_of_sequence(what: str) -> InvalidRequest:

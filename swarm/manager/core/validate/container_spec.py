@@ -1,11 +1,10 @@
 """Validate a container's image, environment, mounts, health check and limits."""
 
 import re
-from collections.abc import Callable, Iterable
-from typing import TypeVar
+from collections.abc import Iterable
 
 from swarm import api
-from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest, apply_rule
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.images import parse_reference
 from swarm.model import container_values
@@ -14,8 +13,6 @@ from swarm.model.networks import is_ip_address
 from swarm.model.placeholders import check_placeholders
 from swarm.model.signals import signal_number
 from swarm.model.volumes import check_tmpfs_options
-
-_Value = TypeVar("_Value")
 
 _CAPABILITY = re.compile(r"[A-Z0-9_]+", re.IGNORECASE)
 _SPACE_OR_NUL = re.compile(r"[\s\0]")
@@ -35,7 +32,7 @@ def check(spec: api.ServiceSpec) -> None:
     _check_image(container.image)
     check_labels("container labels", container.labels)
     for entry in container.env:
-        _apply_rule(container_values.check_variable, entry)
+        apply_rule(container_values.check_variable, entry)
     _check_mounts(container.mounts)
     _check_identity(container)
     _check_stop(container)
@@ -44,20 +41,13 @@ def check(spec: api.ServiceSpec) -> None:
     _check_limits(container)
     _check_devices(container)
     _check_privileges(container.privileges)
-    _apply_rule(check_placeholders, spec)
+    apply_rule(check_placeholders, spec)
 
 
 def _check_image(image: str) -> None:
     if not image:
         raise InvalidRequest("image reference must be provided")
     parse_reference(image)
-
-
-def _apply_rule(rule: Callable[[_Value], object], value: _Value) -> None:
-    try:
-        rule(value)
-    except ValueError as error:
-        raise InvalidRequest(str(error)) from None
 
 
 def _check_mounts(mounts: Iterable[api.Mount]) -> None:
@@ -74,9 +64,9 @@ def _check_mount(mount: api.Mount) -> None:
     if not mount.target:
         raise InvalidRequest("A mount needs a target, such as target=/PATH/IN/CONTAINER.")
     if not mount.target.startswith(_TEMPLATE):
-        _apply_rule(container_values.check_mount_target, mount.target)
+        apply_rule(container_values.check_mount_target, mount.target)
     if mount.type == api.MOUNT_TYPE_BIND and not mount.source.startswith(_TEMPLATE):
-        _apply_rule(container_values.check_bind_source, mount.source)
+        apply_rule(container_values.check_bind_source, mount.source)
     if mount.type == api.MOUNT_TYPE_TMPFS and mount.source:
         raise InvalidRequest(f"tmpfs mount {mount.target} can't have a source")
     if mount.bind_propagation not in _PROPAGATIONS:
@@ -86,13 +76,13 @@ def _check_mount(mount: api.Mount) -> None:
         )
     if mount.tmpfs_size_bytes < 0:
         raise InvalidRequest(f"mount {mount.target}: tmpfs-size cannot be negative")
-    _apply_rule(check_tmpfs_options, mount)
-    _apply_rule(container_values.check_subpath, mount)
+    apply_rule(check_tmpfs_options, mount)
+    apply_rule(container_values.check_subpath, mount)
 
 
 def _check_identity(container: api.ContainerSpec) -> None:
     if container.hostname and _TEMPLATE not in container.hostname:
-        _apply_rule(container_values.check_hostname, container.hostname)
+        apply_rule(container_values.check_hostname, container.hostname)
     for what, value in (("user", container.user), *(("group", g) for g in container.groups)):
         if _SPACE_OR_NUL.search(value):
             raise InvalidRequest(f"invalid {what} '{value}': it can't contain spaces")
@@ -106,7 +96,7 @@ def _check_identity(container: api.ContainerSpec) -> None:
 
 def _check_stop(container: api.ContainerSpec) -> None:
     if container.stop_signal:
-        _apply_rule(signal_number, container.stop_signal)
+        apply_rule(signal_number, container.stop_signal)
     if container.stop_grace_period_ns < 0:
         raise InvalidRequest("stop-grace-period cannot be negative")
 
@@ -168,7 +158,7 @@ def _check_ulimit(ulimit: api.Ulimit) -> None:
 
 def _check_devices(container: api.ContainerSpec) -> None:
     for device in container.devices:
-        _apply_rule(check_device, device)
+        apply_rule(check_device, device)
     for request in container.device_requests:
         if request.count < ALL_DEVICES or (request.count and request.device_ids):
             raise InvalidRequest("Request devices either by a count or by their ids.")

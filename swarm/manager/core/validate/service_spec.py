@@ -6,8 +6,8 @@ Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 import re
 
 from swarm import api
-from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.scheduler.constraint import InvalidConstraint, label_key, parse_all
+from swarm.manager.core.errors import InvalidRequest, apply_rule
+from swarm.manager.core.scheduler.constraint import label_key, parse_all
 from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.model import restart, settings
@@ -130,10 +130,7 @@ def _restart_warnings(policy: api.RestartPolicy) -> list[str]:
 
 
 def _check_settings(spec: api.ServiceSpec) -> None:
-    try:
-        settings.check_settings(spec)
-    except ValueError as error:
-        raise InvalidRequest(str(error)) from None
+    apply_rule(settings.check_settings, spec)
     schedule = settings.SCHEDULE.label
     for label in sorted(spec.annotations.labels):
         if label.startswith(f"{schedule}.") and not settings.has_schedule(spec):
@@ -229,10 +226,7 @@ def _check_restart(policy: api.RestartPolicy) -> None:
 
 def _check_placement(spec: api.ServiceSpec) -> None:
     placement: api.Placement = spec.task.placement
-    try:
-        parse_all(placement.constraints)
-    except InvalidConstraint as error:
-        raise InvalidRequest(str(error)) from None
+    apply_rule(parse_all, placement.constraints)
     if placement.max_replicas_per_node and is_per_node(spec):
         raise InvalidRequest(
             "replicas-max-per-node can only be used with replicated or replicated-job mode"
@@ -291,10 +285,7 @@ def _check_numbers(port: api.PortConfig) -> None:
 
 
 def _check_address(port: api.PortConfig) -> None:
-    try:
-        canonical = parse_host_ip(port.host_ip)
-    except ValueError as error:
-        raise InvalidRequest(str(error)) from None
+    canonical = apply_rule(parse_host_ip, port.host_ip)
     # Require the canonical form, because addresses are compared as strings and agents write them
     # into firewall rules.
     if canonical != port.host_ip:
