@@ -33,6 +33,7 @@ from swarm.model.reference import image_key
 from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks import owns_stack, stack_of_annotations, stack_of_name
 from swarm.model.tasks import is_terminal
+from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_volume, is_anonymous_name
 
 
@@ -175,7 +176,7 @@ def _check_image(view: View, user: api.User, change: RowChange) -> None:
     for name in names:
         check_image_name(view, user, name)
     if change.new is None and change.old is not None:
-        action = f"remove the image {images.short_id(change.old.id)}"
+        action = f"remove the image {truncate_id(change.old.id)}"
         # Each push leaves images without a name, and nothing says whose they are.
         if not names and not (isinstance(change.old, api.Image) and has_added(user, change.old)):
             raise refuse(user, f"{action}, which somebody else has added")

@@ -9,6 +9,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_image
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.store.tables import revisions_in_use
+from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
@@ -16,6 +17,7 @@ from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, is_demo, parse
 from swarm.model.rejections import IMAGE_CONFLICT
 from swarm.model.runtimes import DEMO_RUNTIME, PROCESS_RUNTIME
+from swarm.model.units import truncate_id
 
 _SHORTEST_ID = 4
 _SHA256 = "sha256:"
@@ -143,7 +145,7 @@ def check_exists(view: View, service: api.Service, revision: int) -> None:
     if view.image(image_id) is None:
         raise FailedPrecondition(
             f"Image {name} of revision {revision} of service {service.name} "
-            f"({short_id(image_id)}) was removed from the cluster. Load it again, or choose "
+            f"({truncate_id(image_id)}) was removed from the cluster. Load it again, or choose "
             "another with `swarmctl service update --image`."
         )
 
@@ -229,27 +231,19 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
     Raise InvalidRequest if a service uses the image, or if deleting it requires `force`.
     """
     image = resolve(view, text)
-    name = "" if _by_id(view, text) is not None else _name_in(view, image, text)
-    removal, rows = Removal(), _Rows(view)
+    name = saved_name(view, text)
     if name and len(image.names) > 1:
-        row = rows.get_copy(image.id)
-        assert row is not None, "it was resolved a moment ago"
+        row = copy_with(image)
         row.names.remove(name)
-        rows.stage_row(row)
-        removal.untagged.append(name)
-    else:
-        if not name and len(image.names) > 1 and not force:
-            raise FailedPrecondition(
-                f"{IMAGE_CONFLICT} delete {short_id(image.id)} (must be forced) - image is "
-                "referenced in multiple repositories"
-            )
-        users = view.services_using(api.TABLE_IMAGE, image.id)
-        if users:
-            message = KIND_BY_TYPE[api.Image].in_use_message(text, users)
-            raise FailedPrecondition(message)
-        _delete_image(rows, image, removal)
-    removal.transaction = rows.to_transaction(who)
-    return removal
+        return Removal(objects.replace(row, who), untagged=[name])
+    if len(image.names) > 1 and not force:
+        raise FailedPrecondition(
+            f"{IMAGE_CONFLICT} delete {truncate_id(image.id)} (must be forced) - image is "
+            "referenced in multiple repositories"
+        )
+    if users := view.services_using(api.TABLE_IMAGE, image.id):
+        raise FailedPrecondition(KIND_BY_TYPE[api.Image].in_use_message(text, users))
+    return _delete_images([image], who)
 
 
 def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Removal:
@@ -258,14 +252,9 @@ def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Rem
     The images of a stack's releases count as used. If `among` is not empty, consider only these
     image ids.
     """
-    removal, rows = Removal(), _Rows(view)
-    for image in view.images():
-        if (image.names and not every) or (among and image.id not in among):
-            continue
-        if not is_needed(view, image.id):
-            _delete_image(rows, image, removal)
-    removal.transaction = rows.to_transaction(who)
-    return removal
+    considered = (image for image in view.images() if not among or image.id in among)
+    prunable = (image for image in considered if every or not image.names)
+    return _delete_images([image for image in prunable if not is_needed(view, image.id)], who)
 
 
 def is_needed(view: View, key: str) -> bool:
@@ -287,25 +276,23 @@ def revisions_needing(view: View, key: str) -> Iterator[api.ServiceRevision]:
 
 
 def saved_name(view: View, text: str) -> str:
-    """Return the tag to record in an `image save` archive, or "" if `text` is an image id."""
-    return "" if _by_id(view, text) is not None else _name_in(view, resolve(view, text), text)
-
-
-def short_id(digest: str) -> str:
-    return digest.removeprefix(_SHA256)[:12]
-
-
-def _delete_image(rows: "_Rows", image: api.Image, removal: Removal) -> None:
-    rows.stage_delete(image)
-    removal.untagged += image.names
-    removal.deleted.append(image.id)
-
-
-def _name_in(view: View, image: api.Image, text: str) -> str:
+    """Return the image's stored tag that `text` names, or "" if `text` is an image id."""
+    if _by_id(view, text) is not None:
+        return ""
+    image = resolve(view, text)
     reference = parse_reference(without_address(view, text))
     name = Reference(reference.domain, reference.path, reference.tag, "")
     familiar = name.familiar if reference.digest else name.with_default_tag().familiar
     return familiar if familiar in image.names else ""
+
+
+def _delete_images(images: Sequence[api.Image], who: str) -> Removal:
+    changes = [deletion_of(api.TABLE_IMAGE, image.id, image.meta.version) for image in images]
+    return Removal(
+        api.Transaction(who=who, changes=changes),
+        untagged=[name for image in images for name in image.names],
+        deleted=[image.id for image in images],
+    )
 
 
 def _by_id(view: View, text: str) -> api.Image | None:
@@ -336,7 +323,6 @@ class _Rows:
     def __init__(self, view: View) -> None:
         self._view = view
         self._changed: dict[str, api.Image] = {}
-        self._deleted: dict[str, api.Image] = {}
 
     def get_copy(self, image_id: str) -> api.Image | None:
         """Return a mutable copy of the image row, including the edits staged so far."""
@@ -347,9 +333,6 @@ class _Rows:
 
     def stage_row(self, row: api.Image) -> None:
         self._changed[row.id] = row
-
-    def stage_delete(self, row: api.Image) -> None:
-        self._deleted[row.id] = row
 
     def release_name(self, name: str, for_id: str) -> None:
         """Remove a name from whichever image has it, so that image `for_id` can take it."""
@@ -375,8 +358,4 @@ class _Rows:
                 gains = bool(set(row.names) - set(stored.names))
                 replaces.append((gains, replacement_of(row)))
         replaces.sort(key=lambda pair: pair[0])
-        deletes = [
-            deletion_of(api.TABLE_IMAGE, key, row.meta.version)
-            for key, row in self._deleted.items()
-        ]
-        return api.Transaction(who=who, changes=[*deletes, *(c for _, c in replaces), *creates])
+        return api.Transaction(who=who, changes=[*(c for _, c in replaces), *creates])
