@@ -163,18 +163,15 @@ def _apply_change(
             transaction = volume_choices.choose(store, asked, _WHO)
         case "deploy_stack":
             transaction, parts = stack.deploy(store, change.deploy_stack, ids, _WHO)
-            _change_stack(dry_run, user, transaction, parts, objects)
-            return
+            _record_stack_changes(store, objects, parts)
         case "rollback_stack":
             transaction, answer = stack_rollback.rollback(store, change.rollback_stack, ids, _WHO)
             objects.notes += [f"The rollback restores release {answer.rollback_to}.", *answer.notes]
-            _change_stack(dry_run, user, transaction, answer.changes, objects)
-            return
+            _record_stack_changes(store, objects, answer.changes)
         case "end_canaries":
             transaction, ended = canaries.end(store, change.end_canaries, ids, now_ns, _WHO)
             objects.notes += ended.notes
-            _change_stack(dry_run, user, transaction, ended.changes, objects)
-            return
+            _record_stack_changes(store, objects, ended.changes)
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
@@ -192,23 +189,15 @@ def _service_warnings(view: View, objects: _Objects) -> list[str]:
     return service.find_warnings_of_all(view, [current_spec(view, row.id) for row in found])
 
 
-def _change_stack(
-    dry_run: DryRun,
-    user: api.User,
-    transaction: api.Transaction,
-    parts: Iterable[api.StackChange],
-    objects: _Objects,
-) -> None:
-    store = dry_run.store
+def _record_stack_changes(view: View, objects: _Objects, parts: Iterable[api.StackChange]) -> None:
     for part in parts:
         if part.action == api.STACK_ACTION_UNCHANGED:
             continue
         if part.table == api.TABLE_SERVICE:
-            _record_old_spec(store, objects, part.id, "")
+            _record_old_spec(view, objects, part.id, "")
             objects.names[part.id] = part.name
         else:
             objects.stack_changes.append(part)
-    _commit_or_raise(dry_run, user, transaction)
 
 
 def _commit_or_raise(dry_run: DryRun, user: api.User, transaction: api.Transaction) -> None:
