@@ -162,7 +162,8 @@ class Manager:
 
     def _has_transferee(self) -> bool:
         reachable = self.reachable_members() or frozenset[int]()
-        return any(m.raft_id in reachable and m.raft_id != self.core.raft_id for m in self.voters())
+        others = reachable - {self.core.raft_id}
+        return any(member.raft_id in others for member in self.store.voters())
 
     async def _run_ticker(self) -> None:
         loop = asyncio.get_running_loop()
@@ -206,9 +207,6 @@ class Manager:
     def connected_nodes(self) -> int:
         """The number of nodes whose agent has a session with this manager."""
         return len(self._sessions_of)
-
-    def voters(self) -> list[api.Member]:
-        return self.store.voters()
 
     def member_address(self, raft_id: int) -> str:
         member = self.store.member(raft_id)

@@ -208,7 +208,7 @@ class ManagerServer:
     @property
     def has_quorum(self) -> bool:
         """Whether the cluster has several voting managers and a leader."""
-        return len(self.manager.voters()) > 1 and bool(self.manager.core.leader)
+        return len(self.manager.store.voters()) > 1 and bool(self.manager.core.leader)
 
     def reconnect_peers(self) -> None:
         """Reconnect to the other managers with the node's renewed certificate."""
@@ -273,7 +273,7 @@ class ManagerServer:
     def manager_addresses(self) -> list[str]:
         """Return the addresses of all voting managers, with this one first."""
         members = sorted(
-            self.manager.voters(), key=lambda m: m.raft_id != self.manager.core.raft_id
+            self.manager.store.voters(), key=lambda m: m.raft_id != self.manager.core.raft_id
         )
         return [m.address for m in members]
 

@@ -6,6 +6,7 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core import errors
 from swarm.manager.core.allocator.addresses import pick_node_number
+from swarm.manager.core.root_rotation import manager_ids
 from swarm.manager.core.store import View, precondition
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
 from swarm.manager.core.validate import objects, volume_choices
@@ -128,7 +129,7 @@ def remove(
     it has data and `abandon_volumes` is not set.
     """
     node = objects.require(view, api.Node, node_id)
-    if any(member.node_id == node_id for member in _active_members(view)):
+    if node_id in manager_ids(view):
         raise errors.FailedPrecondition(
             f"node {hostname_of(node)} is a cluster manager and is a member of the raft cluster. "
             "It must be demoted to worker before removal. Run `swarmctl node demote "
@@ -176,7 +177,7 @@ def _check_demotion(
 
     Return preconditions that fail if a remaining manager is demoted concurrently.
     """
-    voters = [member for member in _active_members(view) if not member.learner]
+    voters = view.voters()
     rest = [member for member in voters if member.node_id != node.id]
     staying = [stays for member in rest if (stays := _staying_manager(view, member)) is not None]
     if not staying:
@@ -199,10 +200,6 @@ def _check_demotion(
 def _staying_manager(view: View, member: api.Member) -> api.Node | None:
     node = view.node(member.node_id)
     return node if node is not None and node.spec.role == api.NODE_ROLE_MANAGER else None
-
-
-def _active_members(view: View) -> list[api.Member]:
-    return [member for member in view.members() if not member.removed]
 
 
 def _author_of(node_id: str) -> str:
