@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model import defaults
-from swarm.model.modes import is_job, replicas_of
+from swarm.model.modes import is_job, is_per_node, replicas_of
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import (
     SlotKey,
@@ -69,13 +69,9 @@ def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Tas
         if (is_job(spec) and task.status.state == api.TASK_STATE_COMPLETE)
         or not should_restart(task, spec.task.restart)
     ]
-    match spec.WhichOneof("mode"):
-        case "replicated":
-            return len(done) >= replicas_of(service, spec)
-        case "replicated_job":
-            return len(done) >= spec.replicated_job.total_completions
-        case _:
-            return 0 < len(done) == len(last)
+    if is_per_node(spec):
+        return 0 < len(done) == len(last)
+    return len(done) >= replicas_of(service, spec)
 
 
 def furthest_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:

@@ -114,7 +114,7 @@ def data_of(task: api.Task) -> list[str]:
 
 def container_name_of(task: api.Task) -> str:
     """Return Docker's name for the task's container: SERVICE.SLOT.ID, or SERVICE.NODE.ID."""
-    return f"{task.service_name}.{task.slot or task.node_id}.{task.id}"
+    return f"{task_name(task)}.{task.id}"
 
 
 def has_exited(task: api.Task) -> bool:

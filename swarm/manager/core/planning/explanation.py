@@ -261,8 +261,7 @@ def _describe_outage(view: View, node: api.Node) -> str:
 
 def _may_linger(view: View, task: api.Task) -> bool:
     """Return True if the task should stop, but its node is down and can't be told."""
-    is_over = is_terminal(task) or not task.node_id
-    return not is_over and not is_desired_running(task) and is_down(view.node(task.node_id))
+    return not (is_terminal(task) or is_desired_running(task)) and is_on_down_node(view, task)
 
 
 def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[api.WaitingTasks]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.manager.core.allocator.revision import next_revision
+from swarm.manager.core.criteria import is_on_down_node
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.store import Draft, View, is_down, precondition
@@ -160,7 +161,7 @@ def _read_container(view: View, service_id: str) -> Container:
     service = objects.require(view, api.Service, service_id)
     spec = _spec_of(view, service)
     runs = [
-        api.TaskView(task=task, node_down=bool(task.node_id) and is_down(view.node(task.node_id)))
+        api.TaskView(task=task, node_down=is_on_down_node(view, task))
         for task in (view.tasks_of_service(service_id) if is_container(spec) else ())
     ]
     return Container.of_service(api.ServiceView(service=service, spec=spec), runs)

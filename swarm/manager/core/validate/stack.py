@@ -32,6 +32,7 @@ from swarm.manager.core.validate import (
     service,
     stack_versions,
 )
+from swarm.manager.core.volumes.records import current_spec
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_scaled_to_zero
@@ -39,13 +40,7 @@ from swarm.model.networks import fixed_addresses_of
 from swarm.model.placeholders import select_checked_templates
 from swarm.model.restart import furthest_per_slot, has_run
 from swarm.model.settings import SCHEDULE, has_schedule
-from swarm.model.stacks import (
-    EMPTY_STACK_NAME,
-    ONE_OFF_OF_LABEL,
-    STACK_LABEL,
-    STACK_NAME,
-    short_name,
-)
+from swarm.model.stacks import EMPTY_STACK_NAME, STACK_LABEL, STACK_NAME, short_name
 from swarm.model.tasks import has_failed
 from swarm.model.updates import awaited_to_complete, is_paused
 
@@ -405,11 +400,8 @@ class Deployment:
     def _record_row(self, row: object, action: api.StackAction.ValueType) -> None:
         if isinstance(row, api.Service):
             self.record_action(row.id, api.TABLE_SERVICE, row.name, action)
-            old = self.view.service(row.id)
-            if old is not None:
-                self.done[-1].before.CopyFrom(
-                    self.view.spec(old.id, old.revision) or api.ServiceSpec()
-                )
+            if self.view.service(row.id) is not None:
+                self.done[-1].before.CopyFrom(current_spec(self.view, row.id))
         elif isinstance(row, api.Network | api.Secret | api.Config):
             self.record_action(row.id, table_of(row), row.spec.annotations.name, action)
 
@@ -435,10 +427,8 @@ def _must_run_again(
 
 def _is_running_one_off(view: View, row: api.Service) -> bool:
     """Return True for an unfinished `compose run` container, which doesn't count as an orphan."""
-    spec = view.spec(row.id, row.revision)
-    if spec is None or ONE_OFF_OF_LABEL not in spec.annotations.labels:
-        return False
-    return not has_run(row, spec, view.tasks_of_service(row.id))
+    spec = current_spec(view, row.id)
+    return releases.is_one_off(spec) and not has_run(row, spec, view.tasks_of_service(row.id))
 
 
 def _joins_implicitly(spec: api.ServiceSpec, network_name: str) -> bool:
@@ -464,8 +454,7 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
                     ErrorCode.NOT_FOUND,
                 )
     # A dependency cycle may include services of the stack that are not in this request.
-    of_stack = [draft.spec(row.id, row.revision) for row in services_of(draft, stack)]
-    specs = [spec for spec in of_stack if spec is not None]
+    specs = [current_spec(draft, row.id) for row in services_of(draft, stack)]
     scheduled = {spec.annotations.name for spec in specs if has_schedule(spec)}
     if awaited := scheduled & awaited_to_complete(specs):
         raise InvalidRequest(
