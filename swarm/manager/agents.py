@@ -15,6 +15,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from contextlib import aclosing
 from itertools import islice
 from typing import TypeVar
 
@@ -26,6 +27,8 @@ from swarm.api.v1.network_pb2_grpc import NetworkNodeStub
 from swarm.api.v1.usage_pb2_grpc import TaskNodeStub, UsageNodeStub
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import Background
+from swarm.manager.core import effects as fx
+from swarm.manager.core import events as ev
 from swarm.manager.manager import Manager
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, USAGE_REPORTS_MAX
 from swarm.model.message_limits import clamp_message
@@ -109,7 +112,7 @@ class Agents:
 
 
 class Usages:
-    """Polls the nodes for their tasks' resource usage while a client is watching."""
+    """Polls the nodes for their tasks' resource usage, for `stats` and for autoscaling."""
 
     def __init__(self, agents: Agents) -> None:
         self._agents = agents
@@ -140,6 +143,12 @@ class Usages:
         finally:
             for channel in channels.values():
                 await channel.close()
+
+    async def sample_load(self, request: fx.MeasureLoad) -> ev.LoadMeasured:
+        """Ask each node once. The tasks of a node that doesn't answer are left out."""
+        tasks = [task for of_service in request.tasks_by_service.values() for task in of_service]
+        async with aclosing(self.follow(lambda: tasks)) as samples:
+            return ev.LoadMeasured(request.tasks_by_service, await anext(samples))
 
     def _by_node(self, tasks: Sequence[api.Task] | None) -> Mapping[tuple[str, str], list[str]]:
         """Group task ids by node, keyed by (address, node id).

@@ -184,18 +184,15 @@ class NodeIdentity:
                 f"The certificate in {place} can't be used ({error}). {recovery_hint}"
             ) from None
         self.keys.remove_outdated()
-        self._check_validity(bundle, datetime.now(UTC))
+        self.check_certificate(bundle, datetime.now(UTC))
         return bundle
 
-    def check_certificate(self, now: datetime) -> bool:
+    def check_certificate(self, bundle: NodeBundle, now: datetime) -> bool:
         """Return True if the certificate is valid now, and record a problem otherwise.
 
         The problem may clear by itself, because a machine without a hardware clock learns the time
         only after booting.
         """
-        return self._check_validity(self.bundle, now)
-
-    def _check_validity(self, bundle: NodeBundle, now: datetime) -> bool:
         try:
             check_validity(bundle.certificate_pem, now=now)
         except SecurityError as error:

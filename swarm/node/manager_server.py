@@ -35,7 +35,6 @@ from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import RandomIds
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
-from swarm.manager.load_sampler import sample_load
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster
 from swarm.manager.rehearsals import Rehearsals
@@ -108,7 +107,7 @@ class ManagerServer:
         self._attached = AttachBroker(self.manager, self._open_channel)
         agents = Agents(self.manager, self._open_node_channel)
         usages = Usages(agents)
-        self.manager.sample_load = partial(sample_load, usages)
+        self.manager.sample_load = usages.sample_load
         self._image_nodes = ImageNodes(self.manager, agents, self._bundle)
         self._background = Background()
         rehearsals = Rehearsals(self.manager)

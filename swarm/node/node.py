@@ -587,7 +587,7 @@ class Node:
         while wait_s > 0:
             await asyncio.sleep(min(wait_s, _CLOCK_CHECK_S))
             now = datetime.now(UTC)
-            is_good = self.identity.check_certificate(now)
+            is_good = self.identity.check_certificate(self.identity.bundle, now)
             wait_s = (due - now).total_seconds() if is_good else 0.0
 
     async def _renew_certificate(self, root_ids: Sequence[str] = ()) -> None:
