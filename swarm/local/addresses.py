@@ -76,9 +76,7 @@ def claim(folder: Path, nodes: int) -> Claim:
         raise LocalError(
             f"{nodes} nodes are too many. A local cluster can have at most {NODES_MAX}."
         )
-    try:
-        _bind_port(_PROBE_HOST, 0).close()
-    except OSError:
+    if not is_free(_PROBE_HOST, 0):
         return _claim_ports(nodes)
     port = next((port for port in _JOIN_PORTS if _are_free(_PROBE_HOST, port)), JOIN_PORT)
     for block in _candidate_blocks(folder):
@@ -118,14 +116,17 @@ def _bind_port(host: str, port: int) -> socket.socket:
     return held
 
 
-def _are_free(host: str, port: int) -> bool:
-    """Return True if both ports that a node needs, `port` and `port + 1`, are free."""
+def is_free(host: str, port: int) -> bool:
     try:
         _bind_port(host, port).close()
-        _bind_port(host, port + 1).close()
     except OSError:
         return False
     return True
+
+
+def _are_free(host: str, port: int) -> bool:
+    """Return True if both ports that a node needs, `port` and `port + 1`, are free."""
+    return is_free(host, port) and is_free(host, port + 1)
 
 
 def _claim_ports(nodes: int) -> Claim:

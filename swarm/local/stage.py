@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import subprocess
 import sys
 import time
@@ -15,7 +14,7 @@ from typing import TypeVar
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.names import hostnames
-from swarm.local import members
+from swarm.local import addresses, members
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster, LocalNode
 
@@ -131,10 +130,6 @@ def port_flag(cluster: LocalCluster) -> str:
     if not cluster.block:
         return "8000"
     for port in range(PORT, PORT + _PORTS_TRIED):
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            with suppress(OSError):
-                probe.bind((cluster.nodes[0].host, port))
-                probe.listen(1)
-                return f"{port}:8000"
+        if addresses.is_free(cluster.nodes[0].host, port):
+            return f"{port}:8000"
     return "8000"
