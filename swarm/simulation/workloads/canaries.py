@@ -6,7 +6,6 @@ from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import canaries
 from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
-from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.stack_user import StackUser
 from swarm.simulation.world import control
@@ -47,14 +46,13 @@ class CanaryUser(StackUser):
 
     def _draw_version(self, failure_rate: float) -> api.ServiceSpec:
         rng = self._rng
-        spec = api.ServiceSpec(annotations=api.Annotations(name=SERVICE))
+        spec = specs.new_spec(SERVICE)
         spec.annotations.labels[CANARY.label] = rng.choice(("1", "1", "2"))
         spec.annotations.labels[CANARY_PROMOTE_AFTER.label] = rng.choice(("never", "never", "1s"))
         spec.replicated.replicas = rng.randint(2, 4)
-        container = spec.task.container
-        container.image = BROKEN_IMAGE if rng.random() < failure_rate else "image:0"
-        container.labels[STACK] = str(self._requests)
-        container.stop_grace_period_ns = NS_PER_SECOND
+        if rng.random() < failure_rate:
+            spec.task.container.image = BROKEN_IMAGE
+        spec.task.container.labels[STACK] = str(self._requests)
         specs.draw_restart_delay(rng, spec)
         specs.draw_updates(rng, spec, rolls_back=True)
         return spec

@@ -495,10 +495,7 @@ class Client:
 
     def _new_spec(self, name: str) -> api.ServiceSpec:
         rng = self._rng_of("services")
-        spec = api.ServiceSpec()
-        spec.annotations.name = name
-        spec.task.container.image = "image:0"
-        spec.task.container.stop_grace_period_ns = NS_PER_SECOND
+        spec = specs.new_spec(name)
         specs.draw_restart_delay(rng, spec)
         spec.replicated.replicas = rng.randint(1, _REPLICAS_MAX)
         specs.draw_updates(rng, spec, rolls_back="rollbacks" in self._switched_on)

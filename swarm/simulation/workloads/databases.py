@@ -9,9 +9,9 @@ from swarm.manager.core.store import View
 from swarm.manager.core.volumes.holds import may_return
 from swarm.manager.core.volumes.records import get_record, records_of_task
 from swarm.model.tasks import data_of, is_desired_running
-from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.volumes import ORDERS
+from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import control
 from swarm.simulation.world.containers import Volume
@@ -79,12 +79,9 @@ class DatabaseUser:
 
 
 def _new_spec(name: str) -> api.ServiceSpec:
-    spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={ORDERS: ""}))
-    spec.replicated.replicas = 1
-    container = spec.task.container
-    container.image = "image:0"
-    container.stop_grace_period_ns = NS_PER_SECOND
-    container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=ORDERS, target="/data")
+    spec = specs.new_spec(name)
+    spec.annotations.labels[ORDERS] = ""
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=ORDERS, target="/data")
     return spec
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import stack_rollback
-from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.releases import MIGRATION, STACK, release_of
 from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.stack_user import StackUser
@@ -49,7 +48,6 @@ class ReleaseUser(StackUser):
         if self._is_job:
             migration.replicated_job.total_completions = 1
         else:
-            migration.replicated.replicas = 1
             migration.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
         web = self._draw_spec(_WEB, "image:0", failure_rate)
         web.replicated.replicas = rng.randint(1, 3)
@@ -65,11 +63,8 @@ class ReleaseUser(StackUser):
         return [migration, web]
 
     def _draw_spec(self, name: str, image: str, failure_rate: float) -> api.ServiceSpec:
-        spec = api.ServiceSpec(annotations=api.Annotations(name=name))
-        container = spec.task.container
-        container.image = BROKEN_IMAGE if self._rng.random() < failure_rate else image
-        container.labels[STACK] = str(len(self._releases) + 1)
-        container.stop_grace_period_ns = NS_PER_SECOND
+        spec = specs.new_spec(name, BROKEN_IMAGE if self._rng.random() < failure_rate else image)
+        spec.task.container.labels[STACK] = str(len(self._releases) + 1)
         specs.draw_restart_delay(self._rng, spec)
         return spec
 

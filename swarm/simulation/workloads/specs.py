@@ -26,6 +26,15 @@ _PORTS = (8080, 8080, 8081)
 _VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "local-{{.Node.ID}}")
 
 
+def new_spec(name: str, image: str = "image:0") -> api.ServiceSpec:
+    """Return the spec of a service with one replica that stops within a second."""
+    spec = api.ServiceSpec(annotations=api.Annotations(name=name))
+    spec.replicated.replicas = 1
+    spec.task.container.image = image
+    spec.task.container.stop_grace_period_ns = NS_PER_SECOND
+    return spec
+
+
 def draw_updates(rng: random.Random, spec: api.ServiceSpec, *, rolls_back: bool) -> None:
     """Give the spec random update and rollback settings."""
     for config in (spec.update, spec.rollback):

@@ -11,9 +11,9 @@ from swarm.manager.core.volumes.records import current_spec, records_named
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.transfers import has_ended
-from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.volumes import ORDERS
+from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.world import control
 
@@ -126,14 +126,11 @@ def _new_ledger(schedule: str) -> api.ServiceSpec:
 
 
 def _new_spec(name: str, *volumes: str, read_only: bool) -> api.ServiceSpec:
+    spec = specs.new_spec(name)
     # The label keeps the other clients from changing the service.
-    spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={ORDERS: ""}))
-    spec.replicated.replicas = 1
-    container = spec.task.container
-    container.image = "image:0"
-    container.stop_grace_period_ns = NS_PER_SECOND
+    spec.annotations.labels[ORDERS] = ""
     for source in volumes:
-        container.mounts.add(
+        spec.task.container.mounts.add(
             type=api.MOUNT_TYPE_VOLUME, source=source, target=f"/v/{source}x", read_only=read_only
         )
     return spec

@@ -9,8 +9,8 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import objects, resolve, service, stack, users
 from swarm.model.networks import NONE
 from swarm.model.stacks import STACK_LABEL
-from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.access import STACKS, TEAM
+from swarm.simulation.workloads import specs
 from swarm.simulation.world import control
 from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.loop import Wait, spawn
@@ -95,11 +95,11 @@ class Team:
         rng = self._rng
         stack_name = stack_name or rng.choice(STACKS)
         name = f"{stack_name}_web"
-        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={TEAM: ""}))
+        spec = specs.new_spec(name)
+        spec.annotations.labels[TEAM] = ""
         spec.annotations.labels[STACK_LABEL] = stack_name if rng.random() < 0.9 else STACKS[0]
         spec.replicated.replicas = rng.randint(1, 2)
         spec.task.container.image = f"image:{rng.randrange(3)}"
-        spec.task.container.stop_grace_period_ns = NS_PER_SECOND
         spec.task.networks.add(network_id=NONE)
         if rng.random() < 0.4:
             rng.choice(_WAYS_OUT)(spec)
