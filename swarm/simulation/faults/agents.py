@@ -130,7 +130,7 @@ class AgentFaults:
 
 def change_allowed(cluster: Cluster, rng: random.Random) -> control.Steps:
     """Change a node's `--allow` setting, by a reload or by a restart of its agent."""
-    machine = rng.choice(list(cluster.machines.values()))
+    machine = cluster.pick_machine(rng)
     machine.allowed = tuple(kind for kind in KINDS if rng.random() < 0.5)
     cluster.note(machine.name, "allows", *machine.allowed)
     if rng.random() < 0.5:

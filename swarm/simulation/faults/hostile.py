@@ -27,7 +27,7 @@ class Hostile:
 
     def act_as_worker(self) -> control.Steps:
         """Send forged messages from a compromised worker, then restart its agent."""
-        machine = self._rng.choice(list(self._cluster.machines.values()))
+        machine = self._cluster.pick_machine(self._rng)
         for number in range(self._rng.randint(5, 60)):
             machine.agent.forge_message(self._draw_message(machine.agent.task_ids, number))
             yield self._rng.uniform(0.001, 0.1)

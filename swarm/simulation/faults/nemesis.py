@@ -170,9 +170,6 @@ class Nemesis:
                 self.counts[name] = self.counts.get(name, 0) + 1
                 self._cluster.note("fault", f"{name} since {before:.3f} is over")
 
-    def _pick_machine(self) -> Machine:
-        return self._rng.choice(list(self._cluster.machines.values()))
-
     def _crash_manager(self, host: ManagerHost | None) -> control.Steps:
         if host is None:
             return False
@@ -220,7 +217,7 @@ class Nemesis:
 
     def _worker_crash(self) -> control.Steps:
         """Cut the power to a random machine, and restore it later."""
-        machine = self._pick_machine()
+        machine = self._cluster.pick_machine(self._rng)
         self._cluster.note(machine.name, "power cut")
         machine.power_off()
         yield self._rng.choice((self._rng.uniform(0.1, 3.0), self._rng.uniform(5.0, 9.0)))
@@ -228,7 +225,7 @@ class Nemesis:
 
     def _agent_crash(self) -> control.Steps:
         """Crash an agent, and sometimes change its machine's resources or remove a container."""
-        machine = self._pick_machine()
+        machine = self._cluster.pick_machine(self._rng)
         if self._resources.random() < 0.5:
             # Crash just after a container starts, before the agent has recorded the result.
             yield Wait(machine.containers.next_start(), 2.0)
@@ -243,7 +240,7 @@ class Nemesis:
         machine.start_agent()
 
     def _pause_process(self) -> control.Steps:
-        machine = self._pick_machine()
+        machine = self._cluster.pick_machine(self._rng)
         manager = machine.manager if self._rng.random() < 0.7 else None
         victim = manager if manager is not None and manager.responsive else machine.agent
         victim.pause()
@@ -329,7 +326,7 @@ class Nemesis:
 
     def _clock_jump(self) -> control.Steps:
         """Step a machine's wall clock without affecting its monotonic clock."""
-        machine = self._pick_machine()
+        machine = self._cluster.pick_machine(self._rng)
         machine.clock.skew_s += self._rng.choice((-3600.0, -5.0, 5.0, 3600.0))
         yield 0.0
 
@@ -346,7 +343,7 @@ class Nemesis:
         machine = cluster.new_machine(role)
         yield from machine.join_cluster(self._rng)
         if role == api.NODE_ROLE_MANAGER:
-            machine.join_group()
+            machine.reconcile_role()
         return True
 
     def _rejoin_worker(self) -> control.Steps:

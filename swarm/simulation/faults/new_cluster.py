@@ -134,7 +134,7 @@ def _reset_manager(host: ManagerHost, reason: str) -> None:
     host.stop(reason)
     if host.machine.manager is host:  # A role change may have started a new manager already.
         host.machine.manager = None
-    host.machine.join_group()
+    host.machine.reconcile_role()
 
 
 def _knows_a_manager(host: ManagerHost) -> bool:

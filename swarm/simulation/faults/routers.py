@@ -9,7 +9,6 @@ from swarm.model.networks import DEFAULT_DATA_PATH_PORT
 from swarm.simulation.world import control
 from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.loop import Wait
-from swarm.simulation.world.machine import Machine
 from swarm.worker.core.network.reservations import Published
 
 
@@ -29,18 +28,15 @@ class RouterFaults:
             "builds": (2.0, self._build_image),
         }
 
-    def _pick_machine(self) -> Machine:
-        return self._rng.choice(list(self._cluster.machines.values()))
-
     def _fail_steps(self) -> control.Steps:
-        router = self._pick_machine().router
+        router = self._cluster.pick_machine(self._rng).router
         router.failure_rate = self._rng.choice((0.1, 0.5, 1.0))
         yield self._rng.uniform(0.2, 3.0)
         router.failure_rate = 0.0
 
     def _interrupt_steps(self) -> control.Steps:
         """Crash an agent in the middle of updating its node's routes and nftables entries."""
-        machine = self._pick_machine()
+        machine = self._cluster.pick_machine(self._rng)
         yield Wait(machine.router.watch_next_step(), 2.0)
         machine.agent.crash()
         yield self._rng.uniform(0.05, 2.0)
@@ -48,13 +44,13 @@ class RouterFaults:
 
     def _delete_facts(self) -> control.Steps:
         """Delete random routes and nftables entries on a node, often during a router update."""
-        router = self._pick_machine().router
+        router = self._cluster.pick_machine(self._rng).router
         yield Wait(router.watch_next_step(), 0.5)
         router.delete_random_facts()
 
     def _use_ports(self) -> control.Steps:
         """Let a machine's programs open some of the published ports, and close all others."""
-        machine = self._pick_machine()
+        machine = self._cluster.pick_machine(self._rng)
         ports = (port for row in machine.agent.routes.services.values() for port in row.ports)
         used = (Published.of(port) for port in ports if self._rng.random() < 0.5)
         machine.router.use_ports(frozenset(used))
@@ -63,7 +59,7 @@ class RouterFaults:
     def _build_image(self) -> control.Steps:
         """Link an image build to a node's router for a while."""
         self._build_count += 1
-        router, build_id = self._pick_machine().router, f"build{self._build_count}"
+        router, build_id = self._cluster.pick_machine(self._rng).router, f"build{self._build_count}"
         router.start_build(build_id)
         yield self._rng.uniform(0.0, 3.0)
         router.end_build(build_id)

@@ -73,7 +73,7 @@ class DatabaseUser:
 
     def _create_stray_volume(self) -> control.Steps:
         """Create a volume with the database's name behind the managers' back."""
-        disk = self._rng.choice(list(self._cluster.machines.values())).containers
+        disk = self._cluster.pick_machine(self._rng).containers
         disk.volumes.setdefault(ORDERS, Volume(api.NodeVolume(name=ORDERS)))
         yield 0.0
 

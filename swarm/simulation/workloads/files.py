@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 
 from swarm import api
-from swarm.manager.core.store import View
 from swarm.manager.core.validate import objects, resolve, secrets_configs
 from swarm.simulation.world import control
 from swarm.simulation.world.agent_checks import CONFIG_MARK, SECRET_MARK
@@ -63,14 +62,7 @@ def _create_request(noun: str, name: str, who: str) -> control.Build:
 
 
 def _remove_request(noun: str, name: str, who: str) -> control.Build:
-    if noun == "secret":
-        return lambda view, _ids, _ns: objects.remove(view, api.Secret, _secret_id(view, name), who)
-    return lambda view, _ids, _ns: objects.remove(view, api.Config, _config_id(view, name), who)
-
-
-def _secret_id(view: View, name: str) -> str:
-    return resolve.find_object(view, api.Secret, name).id
-
-
-def _config_id(view: View, name: str) -> str:
-    return resolve.find_object(view, api.Config, name).id
+    row_type = api.Secret if noun == "secret" else api.Config
+    return lambda view, _ids, _ns: objects.remove(
+        view, row_type, resolve.find_object(view, row_type, name).id, who
+    )

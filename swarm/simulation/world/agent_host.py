@@ -116,8 +116,7 @@ class AgentStream:
         )
 
     def _tell_agent(self, event: events.Event) -> None:
-        if self._agent.epoch == self._agent_epoch:
-            self._agent.submit(event)
+        self._agent.call_in_epoch(self._agent_epoch, self._agent.submit, event)
 
 
 class AgentHost(Restartable):

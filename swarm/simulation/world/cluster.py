@@ -177,6 +177,9 @@ class Cluster:
             if machine.manager is not None and machine.manager.running
         ]
 
+    def pick_machine(self, rng: random.Random) -> Machine:
+        return rng.choice(list(self.machines.values()))
+
     def pick_manager(self, rng: random.Random) -> ManagerHost | None:
         """Return a random manager that is running and not paused, if there is one."""
         running = [host for host in self.managers() if host.responsive]

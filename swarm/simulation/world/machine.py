@@ -192,12 +192,12 @@ class Machine:
             return
         self.manager = None
         manager.stop(reason)
-        self._reconcile_role()
+        self.reconcile_role()
 
     def role_changed(self, role: api.NodeRole.ValueType) -> None:
         """Start a role change if the assigned role differs from the one in the certificate."""
         if role != self.role:
-            self._reconcile_role()
+            self.reconcile_role()
 
     def roots_changed(self) -> None:
         spawn(self.cluster.loop, self._renew_roots())
@@ -220,10 +220,7 @@ class Machine:
             self.agent.submit(agent_events.Described(self.description))
             self.agent.submit(agent_events.CertificateRenewed(self.role))
 
-    def join_group(self) -> None:
-        self._reconcile_role()
-
-    def _reconcile_role(self) -> None:
+    def reconcile_role(self) -> None:
         """Start a role change, or queue it if another role change is in progress."""
         self._role_dirty = True
         if not self._changing_role:
