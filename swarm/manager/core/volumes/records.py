@@ -22,6 +22,7 @@ from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.model.limits import VOLUME_WRITERS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_per_node
+from swarm.model.placeholders import placeholder_values
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.tasks import data_of, is_desired_running, is_terminal
 from swarm.model.volumes import is_local_volume, writable_sources
@@ -175,18 +176,10 @@ def volume_name(view: View, task: api.Task, source: str, node: api.Node) -> str 
     """Expand the template in a volume name for a node. Return None if that fails."""
     if "{{" not in source:
         return source
-    spec = view.spec(task.service_id, task.revision)
-    labels = dict(spec.annotations.labels) if spec is not None else {}
-    platform = node.description.platform
-    values = {
-        "Service": {"ID": task.service_id, "Name": task.service_name, "Labels": labels},
-        "Node": {
-            "ID": node.id,
-            "Hostname": node.description.hostname,
-            "Platform": {"Architecture": platform.architecture, "OS": platform.os},
-        },
-        "Task": {"Slot": str(task.slot)},
-    }
+    spec = view.spec(task.service_id, task.revision) or api.ServiceSpec()
+    hostname, platform = node.description.hostname, node.description.platform
+    values = dict(placeholder_values(task, spec, node.id, hostname, platform))
+    values["Task"] = {"Slot": str(task.slot)}  # Only the slot is the same for the next task.
     try:
         return Template.parse(source).render(values, strict=True, limits=UNTRUSTED_LIMITS)
     except TemplateError:

@@ -512,3 +512,8 @@ def test_new_volume_joins_its_group_with_a_tiny_sample(cluster) -> None:
         )
         cluster.create_service(f"both-{name}", both)
         assert start(cluster, f"log-{name}", with_volume(cluster, f"wal-{name}")) == name
+
+
+def test_missing_label_is_empty_in_a_recorded_name(cluster) -> None:
+    start(cluster, "db", with_volume(cluster, 'data{{index .Service.Labels "tier"}}'))
+    assert [row.name for row in cluster.store.rows(api.VolumeRecord)] == ["data"]
