@@ -40,7 +40,7 @@ class CommittedLog:
         self._compared: dict[int, tuple[int, TrackerConfig]] = {}
         self._config_at: dict[int, TrackerConfig] = {}
         self._revision = 0
-        # The index of the last entry, ignoring new leaders' empty entries and reports on clocks.
+        # The index of the last entry, ignoring new leaders' empty entries and background changes.
         self.last_working_index = 1
         # The node updates in the latest log entry that the store rejected as stale.
         self.refused_nodes: list[api.Node] = []
@@ -189,5 +189,8 @@ def check_entries(name: str, effects: Sequence[fx.Effect]) -> None:
 
 
 def _is_background(change: StoreChange) -> bool:
-    """Return True for a change that may come late, and that the reconciler hasn't made."""
+    """Return True for a change that may come after the cluster has converged."""
+    if isinstance(change.old, api.Release) and isinstance(change.new, api.Release):
+        # A release gets its result once, when the trial of its running tasks ends.
+        return not change.old.HasField("result") and change.new.HasField("result")
     return change.table == api.TABLE_CHANNEL or is_clock_report(change)
