@@ -11,7 +11,8 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
-from swarm.client import Client, SwarmError
+from swarm.client import Client
+from swarm.client.operations.logs import read_tail
 from swarm.model import units
 from swarm.model.conditions import conditions_of
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
@@ -19,7 +20,6 @@ from swarm.model.problems import describe_problem
 from swarm.model.reasons import unmet_of
 
 _LOG_LINES = 5
-_LOG_LINE_LETTERS_MAX = 1000
 # Show the logs of at most this many failing replicas.
 _LOGS_MAX = 3
 
@@ -143,17 +143,8 @@ def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
 
 def _last_lines(client: Client, task_id: str) -> list[str]:
     """Return the last lines of a task's log, or the reason why the log is unavailable."""
-    request = api.ServiceLogsRequest(
-        references=[task_id], options=api.LogOptions(tail=_LOG_LINES, stdout=True, stderr=True)
-    )
-    lines: list[str] = []
-    try:
-        for answer in client.services.logs(request):
-            texts = [line.data.decode(errors="replace") for line in answer.lines]
-            lines += [f"        {text[:_LOG_LINE_LETTERS_MAX]}" for text in texts]
-            lines += [f"        ({warning})" for warning in answer.warnings]
-    except SwarmError as error:
-        lines.append(f"        ({error.message})")
+    texts, warnings = read_tail(client, task_id, _LOG_LINES)
+    lines = [f"        {text}" for text in (*texts, *(f"({one})" for one in warnings))]
     return ["    The last lines of its log:", *lines] if lines else []
 
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections import deque
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
@@ -15,8 +14,8 @@ from swarm.client.operations.deployment_monitor import (
     DeploymentMonitor,
     describe_lost_task,
 )
+from swarm.client.operations.logs import read_tail
 from swarm.client.operations.progress import Convergence, ServiceProgress
-from swarm.client.operations.runs import limit_time
 from swarm.client.operations.service_states import (
     ServiceState,
     await_change,
@@ -33,9 +32,6 @@ from swarm.model.updates import is_rolling_back
 # A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
 QUICK_VERIFY_S = 2.0
 _LOG_LINES = 10
-_LOG_LINE_BYTES_MAX = 500
-# The error is reported without the log if the task's node doesn't answer in this time.
-_LOG_TIMEOUT_S = 5.0
 # Seconds to wait for removed tasks to disappear, on top of their stop grace period.
 _TASKS_GONE_S = 30.0
 
@@ -158,23 +154,10 @@ def quote_log(client: Client) -> Generator[None]:
     try:
         yield
     except DeploymentError as error:
-        if error.task is None or not (lines := _read_last_lines(client, error.task)):
+        if error.task is None or not (lines := read_tail(client, error.task.id, _LOG_LINES)[0]):
             raise
         quoted = [f"The log of {task_name(error.task)} ends with:", *(f"  {one}" for one in lines)]
         raise DeploymentError("\n".join([error.message, *quoted]), error.task) from None
-
-
-def _read_last_lines(client: Client, task: api.Task) -> list[str]:
-    """Return the end of a task's log, or nothing if it can't be read."""
-    options = api.LogOptions(tail=_LOG_LINES, stdout=True, stderr=True)
-    lines = deque[bytes](maxlen=_LOG_LINES)
-    request = api.ServiceLogsRequest(references=[task.id], options=options)
-    with suppress(SwarmError), limit_time(client, _LOG_TIMEOUT_S) as reader:
-        for answer in reader.services.logs(request):
-            lines.extend(line.data[:_LOG_LINE_BYTES_MAX] for line in answer.lines)
-    # A container's control characters must not reach the user's terminal.
-    texts = (line.decode(errors="replace").expandtabs() for line in lines)
-    return ["".join(filter(str.isprintable, text)) for text in texts]
 
 
 def wait_for_removal(client: Client, service_ids: Sequence[str]) -> None:

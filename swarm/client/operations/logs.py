@@ -2,14 +2,35 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.filters import parse_moment
+from swarm.client.operations.runs import limit_time
 from swarm.model.log_positions import LogPositions
 
 _LINES_MAX = 2**31 - 1
+_TAIL_LINE_BYTES_MAX = 1000
+# A failure is reported without its log if the task's node doesn't answer in this time.
+_TAIL_TIMEOUT_S = 5.0
+
+
+def read_tail(client: Client, task_id: str, count: int) -> tuple[list[str], list[str]]:
+    """Return the last lines of a task's log, and warnings that say why some are missing."""
+    request = api.ServiceLogsRequest(references=[task_id], options=log_options(tail=str(count)))
+    lines, warnings = deque[bytes](maxlen=count), list[str]()
+    try:
+        with limit_time(client, _TAIL_TIMEOUT_S) as reader:
+            for answer in reader.services.logs(request):
+                lines.extend(line.data[:_TAIL_LINE_BYTES_MAX] for line in answer.lines)
+                warnings += answer.warnings
+    except SwarmError as error:
+        warnings.append(error.message)
+    # A container's control characters must not reach the user's terminal.
+    texts = (line.decode(errors="replace").expandtabs() for line in lines)
+    return ["".join(filter(str.isprintable, text)) for text in texts], warnings
 
 
 def log_options(

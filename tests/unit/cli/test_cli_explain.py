@@ -44,7 +44,7 @@ def test_service(manager, cluster, swarmctl) -> None:
             api.PlacedTask(task=running, hostname="alpha", reason="No other node could run it.")
         ],
     )
-    cluster.log_answers = [api.ServiceLogsResponse(lines=[api.LogLine(data=b"no database")])]
+    cluster.log_answers = [api.ServiceLogsResponse(lines=[api.LogLine(data=b"no \x1bdatabase")])]
     shown = swarmctl("explain", "service", "web")
     assert (shown.code, shown.err) == (0, "")
     assert shown.out == (
