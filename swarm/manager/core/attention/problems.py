@@ -27,13 +27,7 @@ from swarm.model.ports import is_server
 from swarm.model.roots import is_rotating
 from swarm.model.schedules import describe_failed_run, describe_left_out, is_idle
 from swarm.model.stacks import stack_of
-from swarm.model.tasks import (
-    is_desired_running,
-    is_terminal,
-    runs_unhealthy,
-    slot_key,
-    why_ended,
-)
+from swarm.model.tasks import is_desired_running, is_terminal, runs_unhealthy, slot_key, why_ended
 from swarm.model.transfers import describe_backup, describe_transfer, has_ended, kind_name
 from swarm.model.units import (
     NS_PER_HOUR,

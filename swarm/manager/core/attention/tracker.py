@@ -52,10 +52,10 @@ class ProblemTracker:
             yield
         for subject in list(self._dirty):
             self._record(subject, _examine(store, subject, now_ns), now_ns)
-            service = store.service(subject[1])
+            service = None if subject in self._problems_by_subject else store.service(subject[1])
             if service is not None and is_global_without_tasks(store, service):
                 # A change of any node can give it a problem, so it is rechecked even without one.
-                self._problems_by_subject.setdefault(subject, [])
+                self._problems_by_subject[subject] = []
             del self._dirty[subject]
             yield
 
