@@ -48,6 +48,8 @@ TABS_MAX = 100
 # A user's largest message is a Compose file. Guests send only short requests.
 _USER_MESSAGE_BYTES_MAX = 2 << 20
 _GUEST_MESSAGE_BYTES_MAX = 128 << 10
+# A stranger who stops reading a file keeps a few chunks in memory for each connection.
+_FILE_CHUNK_BYTES = 32 << 10
 # A login fails if the managers have no leader for this long.
 _LOGIN_S = 10.0
 # A tab that doesn't answer a ping is closed, which ends its terminals.
@@ -221,7 +223,7 @@ class _Server:
         file = self._file_by_name.get(request.match_info["name"])
         if file is None:
             raise web.HTTPNotFound
-        return web.FileResponse(file)
+        return web.FileResponse(file, _FILE_CHUNK_BYTES)
 
     async def _serve_page(self, _request: web.Request) -> web.FileResponse:
         return web.FileResponse(_INDEX)

@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from functools import cache
 from typing import cast
 
-from aiohttp import web
+from aiohttp import web, web_fileresponse
 from aiohttp.http_exceptions import HttpProcessingError
 
 from swarm.host.background import Background
@@ -60,6 +60,9 @@ async def serve_http(
     `tls_context` is called for each connection, and may raise OSError to close it. With
     `cancels_handlers`, a handler is cancelled when its client disconnects.
     """
+    # asyncio's sendfile bypasses the transport. If the connection closes, it raises RuntimeError or
+    # never returns. This is the switch behind AIOHTTP_NOSENDFILE, which is read only on import.
+    web_fileresponse.NOSENDFILE = True  # pyright: ignore[reportAttributeAccessIssue]
     app.on_response_prepare.append(_prepare_response)
     runner = web.AppRunner(app, handler_cancellation=cancels_handlers, shutdown_timeout=_SHUTDOWN_S)
     await runner.setup()

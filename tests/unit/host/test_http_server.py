@@ -2,9 +2,11 @@
 
 import asyncio
 import socket
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, closing, suppress
+import struct
+from collections.abc import AsyncGenerator, Callable
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 import pytest
@@ -96,6 +98,52 @@ async def test_error_from_a_stranger_is_one_line(caplog: pytest.LogCaptureFixtur
     [line] = caplog.text.splitlines()
     assert "KeyError at " in line
     assert "password" not in line
+
+
+@asynccontextmanager
+async def downloading(
+    path: Path, before_headers: Callable[[socket.socket], None]
+) -> AsyncGenerator[socket.socket]:
+    """Request a huge file and yield the client. Then wait until the request ends without error."""
+    handler = asyncio.Future[Any]()
+    with path.open("wb") as file:
+        file.truncate(1 << 30)
+
+    async def send_file(_request: web.Request) -> web.FileResponse:
+        return web.FileResponse(path)
+
+    async def prepare(*_: object) -> None:
+        handler.set_result(asyncio.current_task())
+        before_headers(client)
+
+    app, listening = web.Application(), bind("127.0.0.1", 0)
+    app.router.add_get("/", send_file)
+    app.on_response_prepare.append(prepare)
+    async with asyncio.timeout(WAIT_S), serve_http(app, listening, SMALL):
+        with socket.create_connection(listening.getsockname()) as client:
+            client.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            task = await handler
+            yield client
+            await task
+
+
+async def test_client_that_leaves_before_a_file_is_no_error(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def reset(client: socket.socket) -> None:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client.close()
+
+    async with downloading(tmp_path / "huge", reset):
+        pass
+    assert caplog.text == ""
+
+
+async def test_stalled_download_ends_when_it_must_make_room(tmp_path: Path) -> None:
+    with ExitStack() as others:
+        async with downloading(tmp_path / "huge", lambda _: None) as client:
+            for _ in range(SMALL.connections):
+                others.enter_context(socket.create_connection(client.getpeername()))
 
 
 async def test_half_closed_client_is_served_until_it_closes(tmp_path: Path) -> None:
