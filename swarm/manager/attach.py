@@ -192,7 +192,7 @@ class AttachBroker:
             sources = [self.attach_local(start, typed)]
         else:
             own = self._manager.core.raft_id
-            members = [m for m in self._manager.store.members() if not m.removed]
+            members = self._manager.store.current_members()
             sources = [
                 self._attach_remote(m.address, start, typed) for m in members if m.raft_id != own
             ]

@@ -51,7 +51,7 @@ async def watch_managers(
     try:
         while True:
             leader = manager.core.leader
-            members = [member for member in manager.store.members() if not member.removed]
+            members = manager.store.current_members()
             addresses = {m.address for m in members if m.raft_id != manager.core.raft_id}
             for address in peer_by_address.keys() - addresses:
                 await peer_by_address.pop(address).channel.close()

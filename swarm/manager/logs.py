@@ -310,7 +310,7 @@ class LogBroker:
         if not task_ids:
             return []
         own = self._manager.core.raft_id
-        members = [m for m in self._manager.store.members() if not m.removed]
+        members = self._manager.store.current_members()
         return [
             asyncio.create_task(
                 self._fill_queue(

@@ -229,7 +229,7 @@ class ManagerServer:
         self.manager.set_address(own.node_address)
         if not self.manager.core.is_leader_ready:
             return
-        members = [member for member in self.manager.store.members() if not member.removed]
+        members = self.manager.store.current_members()
         if len(members) == 1:
             (alone,) = members
             host = alone.address.rpartition(":")[0].strip("[]")

@@ -11,7 +11,6 @@ from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_servi
 from swarm.manager.core.validate.node_support import warn_of_missing_names
 from swarm.manager.core.validate.release_result import specs_of
 from swarm.manager.core.validate.service import find_warnings_of_all
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.defaults import REPLICAS
 from swarm.model.login import restrict_to_registry
@@ -80,7 +79,7 @@ class StackMethods(ControlRequests):
             return answers[-1]
         # The client has retried a request that had already succeeded.
         rows = canaries.services_named(self.store, request)
-        return api.EndCanariesResponse(services=[current_spec(self.store, row.id) for row in rows])
+        return api.EndCanariesResponse(services=[self.store.current_spec(row.id) for row in rows])
 
     @on_leader
     async def RemoveStack(
@@ -111,7 +110,7 @@ class StackMethods(ControlRequests):
             await self.commit(caller, request.request_id, build)
         # A request with a used id isn't checked again, so it may name another stack's services.
         rows = stack.services_of(self.store, request.name)
-        spec_by_name = {row.name: current_spec(self.store, row.id) for row in rows}
+        spec_by_name = {row.name: self.store.current_spec(row.id) for row in rows}
         sent = [spec for spec in request.services if spec.annotations.name in spec_by_name]
         specs = [spec_by_name[spec.annotations.name] for spec in sent]
         warnings = find_warnings_of_all(self.store, specs)

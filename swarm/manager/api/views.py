@@ -97,5 +97,5 @@ def cluster_view(cluster: api.Cluster, core: ManagerCore) -> api.ClusterView:
 
 
 def _member_of(view: View, node_id: str) -> api.Member | None:
-    members = [m for m in view.members() if m.node_id == node_id and not m.removed]
+    members = [m for m in view.current_members() if m.node_id == node_id]
     return members[-1] if members else None

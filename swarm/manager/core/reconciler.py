@@ -48,7 +48,6 @@ from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.transfers.agenda import Agenda
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
@@ -487,7 +486,7 @@ class Reconciler:
                     self._work_queue.add_slot(key)
 
     def _index_service(self, service_id: str, view: View) -> None:
-        service, spec = view.service(service_id), current_spec(view, service_id)
+        service, spec = view.service(service_id), view.current_spec(service_id)
         if service is not None and service.held:
             self._dependents.set_values(service_id, (d.service_name for d in spec.depends_on))
         else:

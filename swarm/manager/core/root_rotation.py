@@ -39,4 +39,4 @@ def find_awaited(view: View, cluster: api.Cluster) -> Iterator[api.Node]:
 
 def manager_ids(view: View) -> list[str]:
     """Return the ids of the nodes in the Raft group, including learners."""
-    return sorted({member.node_id for member in view.members() if not member.removed})
+    return sorted({member.node_id for member in view.current_members()})

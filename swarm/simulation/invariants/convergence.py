@@ -62,7 +62,7 @@ def _managers_problem(cluster: CheckedCluster, leader: ManagerHost) -> str | Non
         size = sum(entry.ByteSize() for entry in kept)
         if size > _LOG_SNAPSHOTS_MAX * cluster.timing.snapshot_bytes:
             return f"{host.name} keeps {size} bytes of log"
-    members = {m.node_id: m for m in store.members() if not m.removed}
+    members = {m.node_id: m for m in store.current_members()}
     for node in store.nodes():
         if node.status.state != api.NODE_STATE_READY:
             return f"node {node.id} is not ready"

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import backup_targets, objects, service, transfers
-from swarm.manager.core.volumes.records import current_spec, records_named
+from swarm.manager.core.volumes.records import records_named
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.transfers import has_ended
@@ -114,7 +114,7 @@ def _add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
 
 def _end_backups(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
     row = objects.require(view, api.Service, (view.service_by_name(_LEDGER) or api.Service()).id)
-    spec = copy_with(current_spec(view, row.id))
+    spec = copy_with(view.current_spec(row.id))
     spec.annotations.labels[BACKUP_SCHEDULE.label] = "manual"
     return service.update(view, row.id, 0, spec, _LEDGER)
 

@@ -102,7 +102,7 @@ async def test_node_list_yields_and_omits_images(manager: Any) -> None:
         node.description.hostname = node.id
         node.description.images.digests.append("sha256:" + "0" * 64)
     manager.store.nodes = lambda: iter(nodes)
-    manager.store.members = lambda: ()
+    manager.store.current_members = lambda: ()
     manager.core = SimpleNamespace(store=manager.store)
     manager.read = no_read
     methods = NodeMethods(manager, cast("Any", None))

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
     import pytest
 
+MANAGER = api.Member(raft_id=1, address="m1")
+
 
 def broker_with(session: AgentSession) -> LogBroker:
     store = SimpleNamespace(task=lambda task_id: api.Task(id=task_id, node_id=session.node_id))
@@ -260,7 +262,7 @@ async def test_closing_the_reader_ends_all_remote_reads(
     manager = SimpleNamespace(
         core=SimpleNamespace(raft_id=0),
         store=SimpleNamespace(
-            members=lambda: [
+            current_members=lambda: [
                 api.Member(raft_id=number, address=f"m{number}") for number in (1, 2, 3)
             ]
         ),
@@ -290,7 +292,7 @@ async def test_closing_the_reader_ends_all_remote_reads(
 async def test_follow_finds_new_tasks_without_lookup_per_line(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, current_members=lambda: [MANAGER])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     tasks = [api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_ACCEPTED))]
@@ -331,7 +333,7 @@ async def test_follow_finds_new_tasks_without_lookup_per_line(
 
 
 async def test_follow_delivers_all_lines_before_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, current_members=lambda: [MANAGER])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     task = api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_RUNNING))
@@ -352,7 +354,7 @@ async def test_follow_from_now_shows_no_old_lines_after_failover(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
-    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, current_members=lambda: [MANAGER])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     asked: asyncio.Queue[api.LogOptions] = asyncio.Queue()
@@ -380,7 +382,7 @@ async def test_silent_task_does_not_make_busy_task_resend(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
-    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, current_members=lambda: [MANAGER])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     now_ns = time.time_ns()
@@ -408,7 +410,7 @@ async def test_silent_task_does_not_make_busy_task_resend(
 async def test_held_back_line_survives_a_lost_agent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
     monkeypatch.setattr(logs, "_RESUBSCRIBE_WINDOW_S", 600)
-    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, current_members=lambda: [MANAGER])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     error = api.LogLine(task_id="t1", timestamp_ns=6, stream=api.LOG_STREAM_STDERR, held_since_ns=5)
@@ -463,9 +465,7 @@ async def test_negative_held_since_from_a_node_becomes_zero() -> None:
 async def test_following_continues_after_the_marked_backlog(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    store = SimpleNamespace(
-        store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")], node=lambda _: None
-    )
+    store = SimpleNamespace(store_version=7, current_members=lambda: [MANAGER], node=lambda _: None)
     manager = cast("Any", SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store))
     broker = LogBroker(manager, grpc.aio.insecure_channel)
     states = {"old": api.TASK_STATE_FAILED, "new": api.TASK_STATE_RUNNING}

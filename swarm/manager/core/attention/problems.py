@@ -16,7 +16,6 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes.groups import backup_target_of, data_of_service, group_of
 from swarm.manager.core.volumes.holds import transfers_of
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
@@ -67,7 +66,7 @@ def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
 
 def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[api.Problem]:
     found = _examine_service(view, service, now_ns)
-    stack = stack_of(current_spec(view, service.id).annotations.labels)
+    stack = stack_of(view.current_spec(service.id).annotations.labels)
     return _about("service", service.id, service.name, found, stack)
 
 
@@ -109,7 +108,7 @@ def problems_of_drill(view: View, losses: Iterable[api.Loss]) -> list[api.Proble
             if key and finding.result == api.DRILL_RESULT_STAYS_DOWN and not finding.accepted:
                 text = f"It would stay down without {loss.name}: {finding.problem} {finding.remedy}"
                 problem = _warning(DRILL, text, _DRILL_PATIENCE_NS)
-                stack = stack_of(current_spec(view, key).annotations.labels)
+                stack = stack_of(view.current_spec(key).annotations.labels)
                 (problem,) = _about("service", key, finding.service_name, [problem], stack)
                 problem_by_service.setdefault(key, problem)
     return list(problem_by_service.values())
@@ -256,7 +255,7 @@ def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
 
 def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:
     """Yield the reasons why the service's data isn't backed up as its labels say, worst first."""
-    target = backup_target_of(current_spec(view, service.id))
+    target = backup_target_of(view.current_spec(service.id))
     if not target:
         return
     found = view.get_by_name(api.BackupTarget, target)
@@ -309,7 +308,7 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
 
     All reasons share one id, so that a service isn't reported as resolved when its reason changes.
     """
-    spec = current_spec(view, service.id)
+    spec = view.current_spec(service.id)
     if is_scaled_to_zero(spec) or is_idle(service):
         return None
     criteria = criteria_of(view, service, now_ns)

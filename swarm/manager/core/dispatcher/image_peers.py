@@ -93,7 +93,7 @@ def find_pull_peers(view: View, node_id: str, reference: str) -> list[api.ImageP
     digest, nobody can check a copy, so only managers are asked.
     """
     asker = view.node(node_id) or api.Node()
-    manager_ids = [member.node_id for member in view.members() if not member.removed]
+    manager_ids = [member.node_id for member in view.current_members()]
     candidates = list(manager_ids)
     if "@" in reference:
         rows = view.find(api.ServiceRevision, by_image, image_key(reference))

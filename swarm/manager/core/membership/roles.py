@@ -104,7 +104,7 @@ class Membership:
     def decide(self, view: View, status: Status, now: float, now_ns: int) -> Decision:
         """Return the role changes that are due, and at most one Raft membership change."""
         decision = Decision()
-        members = [member for member in view.members() if not member.removed]
+        members = view.current_members()
         self._set_roles(view, members, decision)
         unsettled = self._track_learners(members, status, now)
         if self._waits_until is not None and now < self._waits_until:

@@ -17,7 +17,6 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import StoreChange, StoreObject, View
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.autoscaling import Policy, policy_of
 from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
@@ -118,7 +117,7 @@ class Autoscaler(Controller):
     def load_row(self, row: StoreObject, view: View, _now: float) -> None:
         if not isinstance(row, api.Service):
             return
-        policy = policy_of(current_spec(view, row.id))
+        policy = policy_of(view.current_spec(row.id))
         if policy is None:
             self._trackers.pop(row.id, None)
         elif row.id not in self._trackers or self._trackers[row.id].policy != policy:
@@ -170,7 +169,7 @@ def _scale_service(
     ctx: PassContext, service: api.Service, tracker: _Tracker, usages: Mapping[str, api.TaskUsage]
 ) -> None:
     view, policy = ctx.draft, tracker.policy
-    count = replicas_of(service, current_spec(view, service.id))
+    count = replicas_of(service, view.current_spec(service.id))
     load = tracker.measure_load(view.running_tasks(service.id), usages, count, ctx.now_ns)
     higher, lower = tracker.scale_up(load, count), tracker.scale_down(load, count, ctx.now)
     if higher > count:

@@ -14,7 +14,6 @@ from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.restart import FailureStreak, backoff_ns
@@ -178,7 +177,7 @@ class PassContext:
 
     def is_unstarted(self, service_id: str) -> bool:
         """Return True if the service's tasks may be prepared, but not started yet."""
-        return current_spec(self.draft, service_id).unstarted
+        return self.draft.current_spec(service_id).unstarted
 
     def restart_policy(self, task: api.Task) -> api.RestartPolicy:
         spec = self.draft.spec(task.service_id, task.revision)

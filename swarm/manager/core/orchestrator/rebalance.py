@@ -19,7 +19,6 @@ from swarm.manager.core.scheduler.demand import Demand, spread_value
 from swarm.manager.core.scheduler.filters import has_room, is_eligible
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import StoreChange, StoreObject, View, precondition
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model import restart
 from swarm.model.conditions import find_condition, is_blocked
 from swarm.model.containers import is_container
@@ -246,7 +245,7 @@ class Rebalancer(Controller):
             self._ready_since.setdefault(node.id, now)
 
     def _track_service(self, service_id: str, view: View) -> None:
-        service, spec = view.service(service_id), current_spec(view, service_id)
+        service, spec = view.service(service_id), view.current_spec(service_id)
         if service is None or why_pinned(service, spec):
             self._choice_by_service.pop(service_id, None)
         else:
@@ -309,7 +308,7 @@ class Rebalancer(Controller):
 
     def _start_move(self, ctx: PassContext, service_id: str) -> bool:
         view = ctx.draft
-        service, spec = view.service(service_id), current_spec(view, service_id)
+        service, spec = view.service(service_id), view.current_spec(service_id)
         if service is None or ctx.quarantine.contains(api.TABLE_SERVICE, service_id):
             return False
         move = find_move(view, ctx.scheduler.nodes, service, self._ready_ids, ctx.now_ns)

@@ -86,7 +86,7 @@ class Recorder(Controller):
             with ctx.quarantine.guard(api.TABLE_NODE, node.id):
                 _move_to_successor(draft, node)
         for service_id in self._changed_service_ids:
-            if most_replicas(records.current_spec(draft, service_id)) == 1:
+            if most_replicas(draft.current_spec(service_id)) == 1:
                 for task in draft.tasks_of_service(service_id):
                     self._queue_task(task)
         self._changed_service_ids.clear()
@@ -198,7 +198,7 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
 
 def _is_only_replica(view: View, task: api.Task) -> bool:
     """Return True if the service has one replica, and no other is left from scaling down."""
-    return most_replicas(records.current_spec(view, task.service_id)) == 1 and not any(
+    return most_replicas(view.current_spec(task.service_id)) == 1 and not any(
         other.slot != task.slot and is_desired_running(other)
         for other in view.tasks_of_service(task.service_id)
     )

@@ -18,7 +18,7 @@ from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.volumes.groups import has_data_to_copy
-from swarm.manager.core.volumes.records import current_spec, node_name, unique_name
+from swarm.manager.core.volumes.records import node_name, unique_name
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_backup
 from swarm.model.units import ellipsis, join_names
@@ -160,7 +160,7 @@ def _describe_limits(view: View, request: api.DrillRequest) -> Iterator[str]:
     if key and (rest := [n for n in view.nodes() if not is_down(n) and not value_of(key, n)]):
         names = join_names(sorted(map(hostname_of, rest)))
         yield f"Each node without {key} is a loss of its own: {names}."
-    specs = [current_spec(view, service.id) for service in view.services()]
+    specs = [view.current_spec(service.id) for service in view.services()]
     movable = [spec for spec in specs if spec.replicated.replicas]
     if count := sum(not spec.task.resources.reservations.memory_bytes for spec in movable):
         yield (

@@ -83,7 +83,7 @@ class Aftermath:
         return "Place the managers so that fewer than half of them can fail together."
 
     def _spec_of(self, service: api.Service) -> api.ServiceSpec:
-        return records.current_spec(self.before, service.id)
+        return self.before.current_spec(service.id)
 
     def _examine_service(self, service: api.Service) -> api.DrillFinding | None:
         spec = self._spec_of(service)
@@ -152,7 +152,7 @@ class Aftermath:
     def _advise_on_backup(self, task: api.Task, record: api.VolumeRecord) -> str:
         if is_folder(record.name):
             return f"Keep the data on a file server, or in a volume with backups, or {_ACCEPT}."
-        is_labelled = backup_target_of(records.current_spec(self.before, task.service_id))
+        is_labelled = backup_target_of(self.before.current_spec(task.service_id))
         if is_labelled and not record.backup.HasField("last"):
             name = short_volume_name(record.name)
             return f"It has no backup yet. Run `swarmctl volume backup {name}`, and then {_ACCEPT}."

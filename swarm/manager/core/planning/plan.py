@@ -28,7 +28,6 @@ from swarm.manager.core.validate import (
 )
 from swarm.manager.core.validate.objects import remove
 from swarm.manager.core.validate.release_result import result_of
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
 from swarm.model.updates import has_canary
@@ -127,7 +126,7 @@ def _describe_unfinished(view: View, changes: Iterable[api.PlannedChange]) -> It
 def _describe_canaries(view: View, objects: _Objects) -> Iterator[str]:
     for row in filter(None, map(view.service, objects.services)):
         if has_canary(row) and not row.held:
-            replicas = replicas_of(row, current_spec(view, row.id))
+            replicas = replicas_of(row, view.current_spec(row.id))
             yield (
                 f"The plan ends at the canary of {row.name}, which is {len(row.canary.slots)} of "
                 f"{replicas} replicas. The others are updated once it is promoted."
@@ -186,7 +185,7 @@ def _apply_change(
 
 def _service_warnings(view: View, objects: _Objects) -> list[str]:
     found = filter(None, map(view.service, objects.services))
-    return service.find_warnings_of_all(view, [current_spec(view, row.id) for row in found])
+    return service.find_warnings_of_all(view, [view.current_spec(row.id) for row in found])
 
 
 def _record_stack_changes(view: View, objects: _Objects, parts: Iterable[api.StackChange]) -> None:

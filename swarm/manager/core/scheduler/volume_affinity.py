@@ -92,7 +92,7 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
     if not task.slot:
         return None
     demand = nodes.demand(view, task.service_id, task.revision)
-    search = _Search(view, nodes, task, demand, records.current_spec(view, task.service_id))
+    search = _Search(view, nodes, task, demand, view.current_spec(task.service_id))
     shared = records.shared_sources(view, task.service_id)
     for source in (*demand.volumes, *demand.folders):
         if source not in shared:
@@ -238,7 +238,7 @@ class _Search:
 
     def _has_global_writer(self, row: api.VolumeRecord) -> bool:
         services = filter(None, (self.view.service_by_name(w.service_name) for w in row.writers))
-        return any(is_per_node(records.current_spec(self.view, one.id)) for one in services)
+        return any(is_per_node(self.view.current_spec(one.id)) for one in services)
 
     def _are_used(self, rows: _Records) -> bool:
         return len(rows) > 1 and all(

@@ -149,6 +149,11 @@ class View(ABC):
         row = self.get(api.ServiceRevision, revision_id(service_id, revision))
         return row.spec if row is not None else None
 
+    def current_spec(self, service_id: str) -> api.ServiceSpec:
+        """Return the service's newest spec, or an empty one if the service was removed."""
+        service = self.service(service_id)
+        return (self.spec(service_id, service.revision) if service else None) or api.ServiceSpec()
+
     def nodes(self) -> Collection[api.Node]:
         return self.rows(api.Node)
 
@@ -169,8 +174,12 @@ class View(ABC):
     def members(self) -> Collection[api.Member]:
         return self.rows(api.Member)
 
+    def current_members(self) -> list[api.Member]:
+        """Return the voters and learners, without the members that were removed."""
+        return [member for member in self.members() if not member.removed]
+
     def voters(self) -> list[api.Member]:
-        return [member for member in self.members() if not member.removed and not member.learner]
+        return [member for member in self.current_members() if not member.learner]
 
     def node_name(self, node_id: str) -> str:
         """Return a node's hostname, or its id if the node was removed."""

@@ -18,7 +18,7 @@ from swarm.manager.core.store.kinds import (
 from swarm.manager.core.transfers import backups, drains, phases
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.holds import transfers_of
-from swarm.manager.core.volumes.records import current_spec, record_id
+from swarm.manager.core.volumes.records import record_id
 from swarm.model.timers import Wakeups
 from swarm.model.transfers import is_running
 
@@ -102,7 +102,7 @@ class Agenda(Controller):
                     self._timers.set(item, _decide_on(ctx, *item))
 
     def _track_service(self, service: api.Service, view: View) -> None:
-        if backup_target_of(current_spec(view, service.id)):
+        if backup_target_of(view.current_spec(service.id)):
             written = view.find(api.VolumeRecord, by_writing_service, service.name)
             self._dirty |= {(api.TABLE_VOLUME_RECORD, row.id): None for row in written}
 

@@ -76,7 +76,7 @@ def repository_of(group: Group, record: api.VolumeRecord) -> str:
 
 def _has_labelled_writer(view: View, record: api.VolumeRecord) -> bool:
     services = filter(None, (view.service_by_name(one.service_name) for one in record.writers))
-    return any(backup_target_of(records.current_spec(view, one.id)) for one in services)
+    return any(backup_target_of(view.current_spec(one.id)) for one in services)
 
 
 def _due_at_ns(record: api.VolumeRecord, expression: str, now_ns: int) -> int | None:

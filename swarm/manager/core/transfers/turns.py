@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_involved_node, by_repository
-from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import find_users
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.modes import is_job
@@ -29,7 +28,7 @@ def waits_for(view: View, transfer: api.Transfer) -> str:
         if transfer.phase == api.TRANSFER_PHASE_STOPPING:
             return f"a task of {task.service_name} to stop"
         # A job would start from the beginning if it were evicted.
-        is_job_task = is_job(records.current_spec(view, task.service_id))
+        is_job_task = is_job(view.current_spec(task.service_id))
         if transfer.phase == api.TRANSFER_PHASE_COPYING and is_job_task:
             return f"the job {task.service_name} to end"
     return ""

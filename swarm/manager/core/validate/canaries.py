@@ -10,7 +10,6 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import releases, resolve, service, stack, stack_rollback
 from swarm.manager.core.validate.release_result import runs_alike, specs_of
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.updates import has_canary, without_canary
 
 
@@ -44,7 +43,7 @@ def end(
     # A promotion lets the services that depend on a canary continue too.
     awaited = [row for row in rows if row in ending or (request.promote and row.held)]
     answer = api.EndCanariesResponse(
-        changes=work.done, services=[current_spec(work.draft, row.id) for row in awaited]
+        changes=work.done, services=[work.draft.current_spec(row.id) for row in awaited]
     )
     if request.stack and not request.promote:
         answer.notes.append(

@@ -32,7 +32,6 @@ from swarm.manager.core.validate import (
     service,
     stack_versions,
 )
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_scaled_to_zero
@@ -401,7 +400,7 @@ class Deployment:
         if isinstance(row, api.Service):
             self.record_action(row.id, api.TABLE_SERVICE, row.name, action)
             if self.view.service(row.id) is not None:
-                self.done[-1].before.CopyFrom(current_spec(self.view, row.id))
+                self.done[-1].before.CopyFrom(self.view.current_spec(row.id))
         elif isinstance(row, api.Network | api.Secret | api.Config):
             self.record_action(row.id, table_of(row), row.spec.annotations.name, action)
 
@@ -427,7 +426,7 @@ def _must_run_again(
 
 def _is_running_one_off(view: View, row: api.Service) -> bool:
     """Return True for an unfinished `compose run` container, which doesn't count as an orphan."""
-    spec = current_spec(view, row.id)
+    spec = view.current_spec(row.id)
     return releases.is_one_off(spec) and not has_run(row, spec, view.tasks_of_service(row.id))
 
 
@@ -454,7 +453,7 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
                     ErrorCode.NOT_FOUND,
                 )
     # A dependency cycle may include services of the stack that are not in this request.
-    specs = [current_spec(draft, row.id) for row in services_of(draft, stack)]
+    specs = [draft.current_spec(row.id) for row in services_of(draft, stack)]
     scheduled = {spec.annotations.name for spec in specs if has_schedule(spec)}
     if awaited := scheduled & awaited_to_complete(specs):
         raise InvalidRequest(

@@ -15,7 +15,6 @@ from swarm.manager.core.store.kinds import Row, by_node
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
 from swarm.manager.core.validate import node, resolve, roots
 from swarm.manager.core.validate.cluster import require_cluster
-from swarm.manager.core.volumes import records
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
 
@@ -140,9 +139,7 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
         exposure.repositories.extend(
             _sort_names(f"{b.target_name}/{b.repository}" for b in backups)
         )
-    with_variables = (
-        row.name for row in services if records.current_spec(view, row.id).task.container.env
-    )
+    with_variables = (row.name for row in services if view.current_spec(row.id).task.container.env)
     exposure.secrets.extend(_sort_names(row.spec.annotations.name for row in secrets))
     exposure.configs.extend(_sort_names(row.spec.annotations.name for row in configs))
     exposure.environments.extend(_sort_names(with_variables))

@@ -103,7 +103,7 @@ def _find_twin(view: View, spec: api.ServiceSpec, volume: str) -> str:
     rows = records.records_named(view, volume)
     names = dict.fromkeys(writer.service_name for row in rows for writer in row.writers)
     for service in filter(None, map(view.service_by_name, names)):
-        other = records.current_spec(view, service.id)
+        other = view.current_spec(service.id)
         is_twin = _program_of(other) == _program_of(spec) and _share_files(spec, other, volume)
         if is_twin and other.replicated.replicas and service.name != spec.annotations.name:
             return service.name

@@ -164,7 +164,7 @@ def _find_replicas(view: View, name: str, node: api.Node) -> Iterator[Replica]:
 
 
 def _replica(view: View, service: api.Service, slot: int) -> Replica:
-    return Replica(service, records.current_spec(view, service.id), slot)
+    return Replica(service, view.current_spec(service.id), slot)
 
 
 def _is_unplaced(view: View, replica: Replica, name: str) -> bool:

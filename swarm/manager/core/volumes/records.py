@@ -147,15 +147,9 @@ def find_group(view: View, source: str) -> list[str]:
     return group
 
 
-def current_spec(view: View, service_id: str) -> api.ServiceSpec:
-    """Return the spec with the service's current labels and replicas. It is empty if removed."""
-    service = view.service(service_id)
-    return (view.spec(service_id, service.revision) if service else None) or api.ServiceSpec()
-
-
 def shared_sources(view: View, service_id: str) -> Collection[str]:
     """Return the volumes and folders that the service declares to be the same on every node."""
-    return SHARED_VOLUMES.value_in(current_spec(view, service_id))
+    return SHARED_VOLUMES.value_in(view.current_spec(service_id))
 
 
 def unique_name(view: View, node: api.Node) -> str:

@@ -10,7 +10,6 @@ from collections.abc import Collection
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes.records import current_spec
 from swarm.model.settings import MULTI_WRITER
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key
 
@@ -33,7 +32,7 @@ def _writes_to(task: api.Task, names: Collection[str]) -> bool:
 def _must_end_first(view: View, writer: api.Task, task: api.Task) -> bool:
     if slot_key(writer) != slot_key(task):
         is_leaving = not is_desired_running(writer) or view.service(writer.service_id) is None
-        return is_leaving and not MULTI_WRITER.value_in(current_spec(view, task.service_id))
+        return is_leaving and not MULTI_WRITER.value_in(view.current_spec(task.service_id))
     if task.desired_state == api.TASK_STATE_READY:
         return False  # The task is only prepared. The orchestrator starts it after its predecessor.
     is_start_first = writer.revision != task.revision and task.replaces != writer.id

@@ -37,8 +37,8 @@ class Group:
             self.membership.node_changed(name, self.rows[name])
         return self.rows.get(name)
 
-    def members(self):
-        return list(self.all_members.values())
+    def current_members(self):
+        return [member for member in self.all_members.values() if not member.removed]
 
     def member(self, raft_id, node_id, learner=False):
         self.all_members[raft_id] = api.Member(
@@ -50,7 +50,7 @@ class Group:
         self.node(name, role, self.rows[name].role)
 
     def status(self) -> Status:
-        there = [m for m in self.members() if not m.removed]
+        there = self.current_members()
         voters = [m.raft_id for m in there if not m.learner]
         learners = [m.raft_id for m in there if m.learner]
         progress = {
@@ -87,7 +87,7 @@ class Group:
         return decision
 
     def rest(self):
-        return [m.node_id for m in self.members() if not m.removed]
+        return [m.node_id for m in self.current_members()]
 
 
 @pytest.fixture
