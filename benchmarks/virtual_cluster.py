@@ -95,10 +95,14 @@ class VirtualCluster:
     def store(self) -> Store:
         return self._cores[self.leader_id].store
 
+    @property
+    def now_ns(self) -> int:
+        return _EPOCH_NS + int(self.now * NS_PER_SECOND)
+
     def commit(self, build: Callable[[], api.Transaction]) -> None:
         """Validate and commit a user's request, and let the managers react."""
         started = time.process_time()
-        transaction = next(requests.commit("", lambda: self.store, build, _CALLER))
+        transaction = next(requests.commit("", lambda: self.store, build, _CALLER, self.now_ns))
         self.costs.turns.append(time.process_time() - started)
         self._submit(ev.Propose(1, transaction))
         result = self._results.pop()
@@ -115,7 +119,9 @@ class VirtualCluster:
         for part, replicas in _REPLICAS_BY_SERVICE.items():
             request.services.append(service_spec(f"{name}_{part}", f"{name}_default", replicas))
         request.services[0].endpoint.ports.add(target_port=80, published_port=_FIRST_PORT + number)
-        self.commit(lambda: stack.deploy(self.store, request, self.ids, _CALLER.who)[0])
+        self.commit(
+            lambda: stack.deploy(self.store, request, self.ids, self.now_ns, _CALLER.who)[0]
+        )
 
     def connect_agent(self, agent: FakeAgent, raft_id: int) -> None:
         """Open a session with a manager, after closing the agent's previous one."""
@@ -197,9 +203,8 @@ class VirtualCluster:
     def _run_turn(self, raft_id: int) -> float:
         """Let a manager handle its waiting events, and return the CPU seconds that this took."""
         events, self._inboxes[raft_id] = self._inboxes[raft_id], []
-        now_ns = _EPOCH_NS + int(self.now * NS_PER_SECOND)
         started = time.process_time()
-        effects = self._cores[raft_id].handle_all(events, self.now, now_ns)
+        effects = self._cores[raft_id].handle_all(events, self.now, self.now_ns)
         taken = time.process_time() - started
         if raft_id == self.leader_id:
             self.costs.turns.append(taken)

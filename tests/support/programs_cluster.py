@@ -42,7 +42,7 @@ class ProgramsCluster(SmallCluster):
 
     def deploy(self, name: str, *specs: api.ServiceSpec) -> None:
         request = api.DeployStackRequest(name=name, services=specs, prune=True)
-        self.request(stack.deploy(self.store, request, self.ids, "ann")[0])
+        self.request(stack.deploy(self.store, request, self.ids, self.now_ns, "ann")[0])
 
     def obey(self, most: int = 10_000) -> int:
         for task in list(self.store.tasks()):

@@ -53,7 +53,7 @@ def deploy_shop(cluster, replicas=3, implicit=False, **network):
         networks=[network_spec("shop_back", **network)],
         services=[service_spec(cluster, "shop_web", "shop_back", replicas, implicit=implicit)],
     )
-    commit(cluster, stack.deploy(cluster.store, request, cluster.ids, "")[0])
+    commit(cluster, stack.deploy(cluster.store, request, cluster.ids, cluster.now_ns, "")[0])
     return cluster.store.service_by_name("shop_web").id
 
 

@@ -68,7 +68,7 @@ class StacksWithUsers(SmallCluster):
         return rights.user_of(self.store, caller)
 
     def write(self, caller: api.Caller, build: Callable[[], api.Transaction]) -> None:
-        self.request(next(requests.commit("", lambda: self.store, build, caller)))
+        self.request(next(requests.commit("", lambda: self.store, build, caller, self.now_ns)))
 
     def call(self, caller: api.Caller, method: str, request: Message) -> None:
         rights.check_call(self.store, self.user_of(caller), method, request)
@@ -76,7 +76,9 @@ class StacksWithUsers(SmallCluster):
     def deploy(self, caller: api.Caller, name: str, *specs: api.ServiceSpec) -> None:
         request = stack_request(name, *map(copy_with, specs))
         self.call(caller, "DeployStack", request)
-        self.write(caller, lambda: stack.deploy(self.store, request, self.ids, caller.who)[0])
+        self.write(
+            caller, lambda: stack.deploy(self.store, request, self.ids, self.now_ns, caller.who)[0]
+        )
 
     def load_image(self, caller: api.Caller, *names: str) -> str:
         image = api.Image(id=f"sha256:{next(self._numbers):064x}", names=names)

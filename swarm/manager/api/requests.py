@@ -1,6 +1,7 @@
 """Helpers that control API methods use for linearizable reads and for writes."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial, wraps
@@ -59,7 +60,7 @@ class ControlRequests:
         self, caller: api.Caller, request_id: str, build: Callable[[], api.Transaction]
     ) -> api.Result:
         """Commit the transaction that `build` returns, if the caller may make its changes."""
-        attempts = requests.commit(request_id, lambda: self.store, build, caller)
+        attempts = requests.commit(request_id, lambda: self.store, build, caller, time.time_ns())
         try:
             transaction = next(attempts)
             while True:

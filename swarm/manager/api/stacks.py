@@ -25,7 +25,7 @@ class StackMethods(ControlRequests):
         if request.plan:
             await self.read(context)
             store, ids = self.store, RequestIds(request.request_id)
-            transaction, changes = stack.deploy(store, request, ids, "")
+            transaction, changes = stack.deploy(store, request, ids, time.time_ns(), "")
             self.check_dry_run(context.caller, transaction)
             return api.DeployStackResponse(changes=changes)
         return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
@@ -46,7 +46,9 @@ class StackMethods(ControlRequests):
 
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
-            transaction, answer = stack_rollback.rollback(self.store, request, ids, caller.who)
+            transaction, answer = stack_rollback.rollback(
+                self.store, request, ids, time.time_ns(), caller.who
+            )
             answers.append(answer)
             return transaction
 
@@ -102,7 +104,7 @@ class StackMethods(ControlRequests):
 
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
-            transaction, done = stack.deploy(self.store, request, ids, caller.who)
+            transaction, done = stack.deploy(self.store, request, ids, time.time_ns(), caller.who)
             changes[:] = done
             return transaction
 

@@ -47,6 +47,7 @@ def commit(
     store: Callable[[], Store],
     build: Callable[[], api.Transaction],
     caller: api.Caller,
+    now_ns: int,
 ) -> Generator[api.Transaction, api.Result, api.Result]:
     """Build and commit a transaction, rebuilding it after a version conflict.
 
@@ -62,7 +63,7 @@ def commit(
     result = api.Result()
     for attempt_id in _attempt_ids(request_id):
         known = store().request_result(attempt_id) if attempt_id else None
-        result = known or (yield _build_attempt(attempt_id, store, build, caller))
+        result = known or (yield _build_attempt(attempt_id, store, build, caller, now_ns))
         if result.code == api.RESULT_OK:
             return result
         if result.rejected:
@@ -87,6 +88,7 @@ def _build_attempt(
     store: Callable[[], Store],
     build: Callable[[], api.Transaction],
     caller: api.Caller,
+    now_ns: int,
 ) -> api.Transaction:
     """Build a request's transaction.
 
@@ -102,7 +104,7 @@ def _build_attempt(
             transaction.preconditions.append(precondition(user))
         if not transaction.HasField("audit"):
             transaction.audit.CopyFrom(audit.describe_transaction(store(), caller, transaction))
-        preserve_results(store(), transaction)
+        preserve_results(store(), transaction, now_ns)
         no_room = check_capacity(store(), transaction)
         if no_room:
             raise InvalidRequest(no_room)

@@ -64,7 +64,7 @@ def refusal_not_logged(
     attempt_id: str,
     _store: Callable[[], Store],
     build: Callable[[], api.Transaction],
-    _caller: api.Caller,
+    *_: object,
 ) -> api.Transaction:
     """Plant a bug in which the leader rejects a request without recording it in the Raft log."""
     built = build()
@@ -88,12 +88,13 @@ def refusal_tried_again(
     store: Callable[[], Store],
     build: Callable[[], api.Transaction],
     caller: api.Caller,
+    now_ns: int,
 ) -> Generator[api.Transaction, api.Result, api.Result]:
     """Plant a bug that retries a rejected request as if it had only hit a version conflict."""
     result = api.Result()
     for attempt_id in requests._attempt_ids(request_id):
         known = store().request_result(attempt_id) if attempt_id else None
-        result = known or (yield requests._build_attempt(attempt_id, store, build, caller))
+        result = known or (yield requests._build_attempt(attempt_id, store, build, caller, now_ns))
         if result.code == api.RESULT_OK:
             return result
         if result.rejected and known is None:
@@ -108,9 +109,10 @@ def missing_not_logged(
     store: Callable[[], Store],
     build: Callable[[], api.Transaction],
     caller: api.Caller,
+    now_ns: int,
 ) -> api.Transaction:
     """Plant a bug that returns "not found" without recording the rejection in the Raft log."""
-    built = real(attempt_id, store, build, caller)
+    built = real(attempt_id, store, build, caller, now_ns)
     if built.rejection.code == api.RESULT_NOT_FOUND:
         raise rejection_error(built.rejection)
     return built

@@ -74,7 +74,7 @@ class ReleaseUser(StackUser):
     def _roll_back(self) -> control.Steps:
         request = api.RollbackStackRequest(name=STACK)
 
-        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
-            return stack_rollback.rollback(view, request, ids, STACK)[0]
+        def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
+            return stack_rollback.rollback(view, request, ids, now_ns, STACK)[0]
 
         return (yield from self._write(build, "rolls back"))

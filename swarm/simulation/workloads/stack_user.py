@@ -21,7 +21,9 @@ class StackUser:
     def _deploy(self, services: list[api.ServiceSpec], *words: str) -> control.Steps:
         request = api.DeployStackRequest(name=self._name, services=services)
         return self._write(
-            lambda view, ids, _: stack.deploy(view, request, ids, self._name)[0], "deploys", *words
+            lambda view, ids, now_ns: stack.deploy(view, request, ids, now_ns, self._name)[0],
+            "deploys",
+            *words,
         )
 
     def _write(self, build: control.Build, *words: str) -> control.Steps:

@@ -109,7 +109,7 @@ class Team:
             return resolve.service(view, name).id
 
         build_by_verb: dict[str, control.Build] = {
-            "deploys": lambda view, ids, _: stack.deploy(view, request, ids, TEAM)[0],
+            "deploys": lambda view, ids, now_ns: stack.deploy(view, request, ids, now_ns, TEAM)[0],
             "updates": lambda view, _ids, _: service.update(view, key(view), 0, spec, TEAM),
             "rolls back": lambda view, _, now_ns: service.rollback(
                 view, key(view), 0, now_ns, TEAM

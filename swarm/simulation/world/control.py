@@ -120,7 +120,9 @@ def _commit_locally(host: ManagerHost, request: Change) -> Steps:
         ids = requests.RequestIds(request.request_id)
         return request.build(host.store, ids, host.now_ns())
 
-    attempts = requests.commit(request.request_id, lambda: host.store, build, request.caller)
+    attempts = requests.commit(
+        request.request_id, lambda: host.store, build, request.caller, host.now_ns()
+    )
     try:
         transaction = next(attempts)
         while True:

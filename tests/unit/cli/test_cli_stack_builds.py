@@ -96,7 +96,13 @@ class Builder:
         return api.TagImageResponse()
 
     def DeployStack(self, request, _context):
-        self.cluster.apply([stack.deploy(self.cluster.store, request, self.cluster.ids, "me")[0]])
+        self.cluster.apply(
+            [
+                stack.deploy(
+                    self.cluster.store, request, self.cluster.ids, self.cluster.now_ns, "me"
+                )[0]
+            ]
+        )
         return api.DeployStackResponse()
 
     def Plan(self, request, _context):

@@ -212,7 +212,7 @@ def begin_canary(shop):
         web.annotations.labels["swarm.canary"] = "1"
         front.depends_on.add(service_name="web")
         request = api.DeployStackRequest(name="shop", services=[web, front])
-        shop.request(stack.deploy(shop.store, request, shop.ids, "user")[0])
+        shop.request(stack.deploy(shop.store, request, shop.ids, shop.now_ns, "user")[0])
     shop.begin_wait(verify_s=0)
 
 

@@ -68,7 +68,7 @@ def test_fixed_address_reaches_the_spec(files):
 
 def assert_managers_accept(stack):
     request = api.DeployStackRequest(name="shop", services=stack.services, networks=stack.networks)
-    deploy(Store(), request, RandomIds(random.Random(1).getrandbits), "")
+    deploy(Store(), request, RandomIds(random.Random(1).getrandbits), 0, "")
 
 
 MOST_AUX_ADDRESSES = {f"h{n}": f"10.9.0.{100 + n}" for n in range(AUX_ADDRESSES_MAX)}

@@ -48,7 +48,9 @@ class Shop(ProgramsCluster):
 
     def rollback_target(self) -> int:
         request = api.RollbackStackRequest(name="shop")
-        return stack_rollback.rollback(self.store, request, self.ids, "ann")[1].rollback_to
+        return stack_rollback.rollback(self.store, request, self.ids, self.now_ns, "ann")[
+            1
+        ].rollback_to
 
 
 @pytest.fixture

@@ -70,7 +70,7 @@ def plan(
     index = store.store_version
     for change in changes:
         _check_version(store, change)
-    objects = _Objects(notes=list(_describe_unfinished(store, changes)))
+    objects = _Objects(notes=list(_describe_unfinished(store, changes, now_ns)))
     dry_run = DryRun(store, ids, now_ns, is_awaited)
     complete = dry_run.run_until_idle()
     before = [task for task in store.tasks() if is_active(task)]
@@ -115,11 +115,13 @@ def _check_version(view: View, change: api.PlannedChange) -> None:
             pass
 
 
-def _describe_unfinished(view: View, changes: Iterable[api.PlannedChange]) -> Iterator[str]:
+def _describe_unfinished(
+    view: View, changes: Iterable[api.PlannedChange], now_ns: int
+) -> Iterator[str]:
     """Yield a note for each stack whose newest release is still in progress."""
     for change in changes:
         for release in view.releases_of(change.deploy_stack.name)[-1:]:
-            if result_of(view, release).state == api.RELEASE_STATE_IN_PROGRESS:
+            if result_of(view, release, now_ns).state == api.RELEASE_STATE_IN_PROGRESS:
                 yield f"Release {release.number} is still in progress. The plan leaves it out."
 
 
@@ -161,10 +163,12 @@ def _apply_change(
             asked = copy_with(change.choose_volumes, force=True)
             transaction = volume_choices.choose(store, asked, _WHO)
         case "deploy_stack":
-            transaction, parts = stack.deploy(store, change.deploy_stack, ids, _WHO)
+            transaction, parts = stack.deploy(store, change.deploy_stack, ids, now_ns, _WHO)
             _record_stack_changes(store, objects, parts)
         case "rollback_stack":
-            transaction, answer = stack_rollback.rollback(store, change.rollback_stack, ids, _WHO)
+            transaction, answer = stack_rollback.rollback(
+                store, change.rollback_stack, ids, now_ns, _WHO
+            )
             objects.notes += [f"The rollback restores release {answer.rollback_to}.", *answer.notes]
             _record_stack_changes(store, objects, answer.changes)
         case "end_canaries":

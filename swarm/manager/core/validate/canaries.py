@@ -29,7 +29,7 @@ def end(
         raise FailedPrecondition(_describe_absence(request, rows))
     if request.stack and not request.promote and (to := _release_before(view, request, ending)):
         asked = api.RollbackStackRequest(name=request.stack, to=to)
-        transaction, done = stack_rollback.rollback(view, asked, ids, who)
+        transaction, done = stack_rollback.rollback(view, asked, ids, now_ns, who)
         notes = [f"Stack {request.stack} returns to release {to}.", *done.notes]
         return transaction, api.EndCanariesResponse(
             changes=done.changes, services=done.services, notes=notes

@@ -46,12 +46,8 @@ _PROGRESS_BY_PHASE = {
 }
 
 
-def result_of(view: View, release: api.Release, now_ns: int = 0) -> api.ReleaseResult:
-    """Return the release's stored result, or else judge it by the present state.
-
-    A request that writes has no `now_ns`. It needs none, because the leader stores a success when
-    the last trial ends.
-    """
+def result_of(view: View, release: api.Release, now_ns: int) -> api.ReleaseResult:
+    """Return the release's stored result, or else judge it by the present state."""
     if release.HasField("result"):
         return release.result
     judgement = Judgement(release, max(now_ns, release.meta.created_at_ns))

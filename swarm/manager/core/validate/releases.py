@@ -63,13 +63,13 @@ def is_news(before: View, after: View, release: api.Release, names: Collection[s
     return False
 
 
-def record(before: View, release: api.Release) -> list[api.Change]:
+def record(before: View, release: api.Release, now_ns: int) -> list[api.Change]:
     """Return the changes that add a release, store the last one's result and delete old ones."""
     changes = [api.Change(create=wrap(release))]
     earlier = before.releases_of(release.stack)
     if not earlier:
         return changes
-    last = _with_final_result(before, earlier[-1])
+    last = _with_final_result(before, earlier[-1], now_ns)
     changes.append(replacement_of(last))
     # However many bad releases follow, there must be a way back to the last good one.
     good = newest_succeeded([*earlier[:-1], last])
@@ -77,7 +77,7 @@ def record(before: View, release: api.Release) -> list[api.Change]:
     return changes + [deletion_of(api.TABLE_RELEASE, old.id) for old in expired]
 
 
-def preserve_results(view: View, transaction: api.Transaction) -> None:
+def preserve_results(view: View, transaction: api.Transaction, now_ns: int) -> None:
     """Store a release's result in a user's transaction that ends the release's tasks.
 
     After `service update`, `service rm` or a stop, the tasks no longer show how the release went.
@@ -96,12 +96,12 @@ def preserve_results(view: View, transaction: api.Transaction) -> None:
             if not release.HasField("result") and (is_removal or not runs_alike(old, new.spec)):
                 replaced[release.id] = release
     for release in replaced.values():
-        transaction.changes.append(replacement_of(_with_final_result(view, release)))
+        transaction.changes.append(replacement_of(_with_final_result(view, release, now_ns)))
 
 
-def _with_final_result(view: View, release: api.Release) -> api.Release:
+def _with_final_result(view: View, release: api.Release, now_ns: int) -> api.Release:
     final = copy_with(release)
-    final.result.CopyFrom(result_of(view, release))
+    final.result.CopyFrom(result_of(view, release, now_ns))
     final.result.state = final.result.state or api.RELEASE_STATE_UNFINISHED
     return final
 

@@ -48,7 +48,7 @@ _FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
 
 
 def deploy(
-    view: View, request: api.DeployStackRequest, ids: Ids, who: str
+    view: View, request: api.DeployStackRequest, ids: Ids, now_ns: int, who: str
 ) -> tuple[api.Transaction, list[api.StackChange]]:
     """Return the transaction that deploys a stack, and a summary of its changes.
 
@@ -81,7 +81,7 @@ def deploy(
         name = spec.annotations.name
         with prefix_errors(f"service {name}"):
             work.deploy_service(spec, request.registry_auths.get(name, ""))
-    work.record_release()
+    work.record_release(now_ns)
     if work.changes:
         work.remove_unused()
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
@@ -253,14 +253,14 @@ class Deployment:
             )
         return name
 
-    def record_release(self, rollback_to: int = 0) -> bool:
+    def record_release(self, now_ns: int, rollback_to: int = 0) -> bool:
         """Add a release after all services have been deployed. Return False if it has no news."""
         services = services_of(self.draft, self.stack)
         release = releases.new_release(self.draft, self.stack, services, self.who, rollback_to)
         names = [change.name for change in self.done if change.table == api.TABLE_SERVICE]
         if not releases.is_news(self.view, self.draft, release, names):
             return False
-        self.add_part(api.Transaction(changes=releases.record(self.view, release)))
+        self.add_part(api.Transaction(changes=releases.record(self.view, release, now_ns)))
         return True
 
     def remove_unused(self) -> None:

@@ -26,7 +26,7 @@ DATA_NOTE = "Data in volumes, such as a database's schema, isn't rolled back."
 
 
 def rollback(
-    view: View, request: api.RollbackStackRequest, ids: Ids, who: str
+    view: View, request: api.RollbackStackRequest, ids: Ids, now_ns: int, who: str
 ) -> tuple[api.Transaction, api.RollbackStackResponse]:
     """Return the transaction that restores a release, and the response for the user.
 
@@ -35,7 +35,7 @@ def rollback(
     stack.check_name(request.name)
     target = _find_target(view, request)
     specs = _restorable_specs(view, target)
-    has_succeeded = result_of(view, target).state == api.RELEASE_STATE_SUCCEEDED
+    has_succeeded = result_of(view, target, now_ns).state == api.RELEASE_STATE_SUCCEEDED
     one_shots = one_shot_names(specs)
     work = stack.Deployment(view, request.name, ids, who)
     if request.HasField("check_index"):
@@ -49,7 +49,7 @@ def rollback(
     for name, spec in specs.items():
         with stack.prefix_errors(f"service {name}"):
             _restore_service(work, ids, spec, has_succeeded, is_one_shot=name in one_shots)
-    has_release = work.record_release(rollback_to=target.number)
+    has_release = work.record_release(now_ns, rollback_to=target.number)
     answer = api.RollbackStackResponse(
         rollback_to=target.number, changes=work.done, services=specs.values()
     )

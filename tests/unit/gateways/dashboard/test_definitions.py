@@ -95,7 +95,7 @@ class Deployed(SmallCluster):
     def deploy(self, wanted) -> list[str]:
         """Return the names of the objects that the deployment has changed."""
         request = deploy_request(wanted, prune=True)
-        transaction, changes = stack.deploy(self.store, request, self.ids, "ann")
+        transaction, changes = stack.deploy(self.store, request, self.ids, self.now_ns, "ann")
         self.request(transaction)
         return [change.name for change in changes if change.action != api.STACK_ACTION_UNCHANGED]
 

@@ -26,7 +26,7 @@ def cluster() -> SmallCluster:
 
 def write(cluster: SmallCluster, build: Callable[[], api.Transaction], caller=ROOT) -> str:
     """Commit a request, and return the details of its record."""
-    transaction = next(requests.commit("", lambda: cluster.store, build, caller))
+    transaction = next(requests.commit("", lambda: cluster.store, build, caller, 0))
     assert [result.code for result in cluster.apply([transaction]).results] == [api.RESULT_OK]
     return cluster.store.audit.all_records()[-1].to_message().details
 
@@ -81,7 +81,7 @@ def test_refusal_names_its_object(cluster: SmallCluster) -> None:
 
 def test_write_that_races_a_revocation_leaves_nothing(cluster: SmallCluster) -> None:
     ann, store = add_admin(cluster, "ann"), cluster.store
-    attempts = requests.commit("r", lambda: store, api.Transaction, ann)
+    attempts = requests.commit("r", lambda: store, api.Transaction, ann, 0)
     late = next(attempts)
     write(cluster, lambda: users.remove_token(store, "annk", "root"))
     [result] = cluster.apply([late]).results

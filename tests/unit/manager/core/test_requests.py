@@ -41,7 +41,7 @@ def test_the_same_request_makes_the_same_ids() -> None:
 
 def test_each_attempt_has_its_own_id_until_one_succeeds() -> None:
     store = Store()
-    attempts = requests.commit("r", lambda: store, creation, ROOT)
+    attempts = requests.commit("r", lambda: store, creation, ROOT, 0)
     assert next(attempts).request_id == "r#0"
     assert attempts.send(api.Result(code=api.RESULT_VERSION)).request_id == "r#1"
     assert end_of(attempts, api.Result(code=api.RESULT_OK, store_version=7)).store_version == 7
@@ -49,10 +49,10 @@ def test_each_attempt_has_its_own_id_until_one_succeeds() -> None:
 
 def test_completed_request_is_answered_without_a_proposal() -> None:
     store = Store()
-    result = apply(store, next(requests.commit("r", lambda: store, creation, ROOT)))
+    result = apply(store, next(requests.commit("r", lambda: store, creation, ROOT, 0)))
     assert result.code == api.RESULT_OK
     with pytest.raises(StopIteration) as stopped:
-        next(requests.commit("r", lambda: store, creation, ROOT))
+        next(requests.commit("r", lambda: store, creation, ROOT, 0))
     assert stopped.value.value == result
     assert requests.earlier_success(store, "r") == result
     assert requests.earlier_success(store, "other") is None
@@ -65,8 +65,8 @@ def missing() -> api.Transaction:
 
 def test_logged_rejection_survives_duplicate_request() -> None:
     store = Store()
-    refused = requests.commit("r", lambda: store, missing, ROOT)
-    late_copy = next(requests.commit("r", lambda: store, creation, ROOT))
+    refused = requests.commit("r", lambda: store, missing, ROOT, 0)
+    late_copy = next(requests.commit("r", lambda: store, creation, ROOT, 0))
     result = apply(store, next(refused))
     with pytest.raises(InvalidRequest, match="web not found") as raised:
         refused.send(result)
@@ -74,13 +74,13 @@ def test_logged_rejection_survives_duplicate_request() -> None:
     assert apply(store, late_copy) == result
     assert list(store.tasks()) == []
     with pytest.raises(InvalidRequest, match="web not found"):
-        next(requests.commit("r", lambda: store, creation, ROOT))
+        next(requests.commit("r", lambda: store, creation, ROOT, 0))
 
 
 def test_success_wins_over_rejection_of_duplicate() -> None:
     store = Store()
-    first = next(requests.commit("r", lambda: store, creation, ROOT))
-    copy = requests.commit("r", lambda: store, missing, ROOT)
+    first = next(requests.commit("r", lambda: store, creation, ROOT, 0))
+    copy = requests.commit("r", lambda: store, missing, ROOT, 0)
     refusal = next(copy)
     done = apply(store, first)
     assert end_of(copy, apply(store, refusal)) == done
@@ -91,12 +91,12 @@ def test_invalid_request_is_rejected_without_a_proposal() -> None:
         raise InvalidRequest("invalid name")
 
     with pytest.raises(InvalidRequest, match="invalid name"):
-        next(requests.commit("r", Store, build, ROOT))
+        next(requests.commit("r", Store, build, ROOT, 0))
 
 
 def test_retry_reads_the_current_store() -> None:
     stores = [Store()]
-    attempts = requests.commit("r", lambda: stores[-1], creation, ROOT)
+    attempts = requests.commit("r", lambda: stores[-1], creation, ROOT, 0)
     next(attempts)
     stores.append(Store())
     done = creation()
@@ -106,7 +106,7 @@ def test_retry_reads_the_current_store() -> None:
 
 
 def test_too_many_conflicts_give_a_clear_error() -> None:
-    attempts = requests.commit("r", Store, creation, ROOT)
+    attempts = requests.commit("r", Store, creation, ROOT, 0)
     conflict = api.Result(code=api.RESULT_VERSION, message="somebody else was faster")
     ids = [next(attempts).request_id]
     ids += [attempts.send(conflict).request_id for _ in range(4)]
@@ -116,7 +116,7 @@ def test_too_many_conflicts_give_a_clear_error() -> None:
 
 
 def test_without_a_request_id_nothing_is_remembered() -> None:
-    assert next(requests.commit("", Store, creation, ROOT)).request_id == ""
+    assert next(requests.commit("", Store, creation, ROOT, 0)).request_id == ""
 
 
 def test_oversized_request_is_never_proposed() -> None:
@@ -124,7 +124,7 @@ def test_oversized_request_is_never_proposed() -> None:
         return api.Transaction(who="x" * (2 << 20))
 
     with pytest.raises(InvalidRequest):
-        next(requests.commit("r", Store, build, ROOT))
+        next(requests.commit("r", Store, build, ROOT, 0))
 
 
 ROUTE = Route(forwarded=False, deadline=10.0)

@@ -127,7 +127,9 @@ class Shop:
         specs["web"].depends_on.add(service_name="migrate", condition=COMPLETED)
         specs["web"].depends_on.add(service_name="api", condition=api.DEPENDENCY_CONDITION_HEALTHY)
         request = api.DeployStackRequest(name="shop", services=specs.values())
-        transaction, _ = stack.deploy(self.cluster.store, request, self.cluster.ids, "user")
+        transaction, _ = stack.deploy(
+            self.cluster.store, request, self.cluster.ids, self.cluster.now_ns, "user"
+        )
         self.cluster.commit(self.cluster.handle(self.cluster.apply([transaction]).changes))
         self.cluster.obey()
 

@@ -201,7 +201,7 @@ def test_virtual_addresses_avoid_a_stacks_fixed_ones(routed):
         service_spec(routed, f"db{n}", "back", 1, DNSRR, fixed_address=ip)
         for n, ip in enumerate(fixed)
     )
-    commit(routed, stack.deploy(routed.store, request, routed.ids, "")[0])
+    commit(routed, stack.deploy(routed.store, request, routed.ids, routed.now_ns, "")[0])
     assert addresses_of(routed.store.tasks()) == [f"{ip}/28" for ip in fixed]
 
 

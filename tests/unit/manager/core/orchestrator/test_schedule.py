@@ -47,7 +47,7 @@ class Jobs(SmallCluster):
 
     def deploy(self, *specs: api.ServiceSpec) -> None:
         request = api.DeployStackRequest(name="shop", services=specs)
-        self.request(stack.deploy(self.store, request, self.ids, "ann")[0])
+        self.request(stack.deploy(self.store, request, self.ids, self.now_ns, "ann")[0])
 
     def run_by_hand(self, *, replace: bool = False) -> None:
         self.request(service.run(self.store, self.row.id, self.now_ns, "ann", replace=replace))

@@ -122,7 +122,10 @@ def test_each_way_out_gets_one_refusal_on_every_path(cluster: StacksWithUsers) -
             str(planned.value),
             created.replace("shop_new", "shop_web"),
             refusal(cluster, update(cluster, spec)),
-            refusal(cluster, lambda request=request: stack.deploy(store, request, ids, "")[0]),
+            refusal(
+                cluster,
+                lambda request=request: stack.deploy(store, request, ids, cluster.now_ns, "")[0],
+            ),
         }
         assert message.startswith("User ci may not ")
         assert "service shop_web" in message
@@ -202,7 +205,9 @@ def test_access_from_an_admin_is_neither_kept_nor_restored(cluster: StacksWithUs
     cluster.deploy(cluster.deployer, "shop", spec_of("shop_web"))
     assert "folder /" in refusal(cluster, lambda: service.rollback(store, key, 0, 1, ""))
     request = api.RollbackStackRequest(name="shop", to=2)
-    refusal(cluster, lambda: stack_rollback.rollback(store, request, cluster.ids, "")[0])
+    refusal(
+        cluster, lambda: stack_rollback.rollback(store, request, cluster.ids, cluster.now_ns, "")[0]
+    )
 
 
 def test_namesake_of_a_deployer_keeps_unnamed_images(cluster: StacksWithUsers) -> None:
@@ -252,7 +257,9 @@ def test_stacks_of_users_contain_no_other_stack(cluster: StacksWithUsers) -> Non
         with pytest.raises(FailedPrecondition, match="belong to user ci"):
             cluster.write(
                 ROOT,
-                lambda n=name: stack.deploy(cluster.store, stack_request(n), cluster.ids, "")[0],
+                lambda n=name: stack.deploy(
+                    cluster.store, stack_request(n), cluster.ids, cluster.now_ns, ""
+                )[0],
             )
     cluster.deploy(ROOT, "blog_old")
     for pattern in ("blog", "bl*"):

@@ -36,19 +36,23 @@ class Shop(SmallCluster):
         self.started: list[tuple[str, str]] = []
 
     def submit(self, transaction: api.Transaction) -> None:
-        transaction = next(requests.commit("", lambda: self.store, lambda: transaction, ROOT))
+        transaction = next(
+            requests.commit("", lambda: self.store, lambda: transaction, ROOT, self.now_ns)
+        )
         applied = self.apply([transaction])
         assert applied.results[0].code == api.RESULT_OK, applied.results
         self.commit(self.handle(applied.changes))
 
     def deploy(self, *specs, seconds=20, **fields) -> None:
         request = api.DeployStackRequest(name="shop", services=specs, **fields)
-        self.submit(stack.deploy(self.store, request, self.ids, "ann")[0])
+        self.submit(stack.deploy(self.store, request, self.ids, self.now_ns, "ann")[0])
         self.pass_time(seconds)
 
     def rollback(self, **fields) -> api.RollbackStackResponse:
         request = api.RollbackStackRequest(name="shop", **fields)
-        transaction, answer = stack_rollback.rollback(self.store, request, self.ids, "ben")
+        transaction, answer = stack_rollback.rollback(
+            self.store, request, self.ids, self.now_ns, "ben"
+        )
         self.submit(transaction)
         self.pass_time(20)
         return answer
@@ -150,6 +154,15 @@ def test_release_that_is_replaced_early_is_unfinished(shop):
     assert shop.results()[2] == api.RELEASE_STATE_IN_PROGRESS
     shop.deploy(spec("web", "v3"))
     assert shop.results() == {1: SUCCEEDED, 2: api.RELEASE_STATE_UNFINISHED, 3: SUCCEEDED}
+
+
+@pytest.mark.parametrize("replace", [Shop.deploy, Shop.update])
+def test_release_succeeds_if_replaced_just_after_its_trial(shop, replace):
+    shop.deploy(spec("web"), seconds=4)
+    shop.now += 2  # The trial ends, and the request arrives before the leader's next pass.
+    assert not shop.store.releases_of("shop")[0].HasField("result")
+    replace(shop, spec("web", "v2"))
+    assert shop.results()[1] == SUCCEEDED
 
 
 def test_release_that_starts_nothing_has_not_succeeded(shop):

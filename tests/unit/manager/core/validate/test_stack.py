@@ -34,7 +34,7 @@ class Cluster:
                 api.ConfigSpec: "configs",
             }
             getattr(request, kinds[type(part)]).append(part)
-        transaction, changes = stack.deploy(self.store, request, self.ids, "me")
+        transaction, changes = stack.deploy(self.store, request, self.ids, 0, "me")
         self.apply(transaction)
         return [(c.name, c.action) for c in changes]
 
@@ -281,9 +281,9 @@ def test_check_index_rejects_deploy_after_a_change(cluster):
     cluster.deploy(spec("s_web", image="y"))
     request = api.DeployStackRequest(name="s", services=[spec("s_web")], check_index=index)
     with pytest.raises(InvalidRequest, match=f"since --check-index {index}"):
-        stack.deploy(cluster.store, request, cluster.ids, "me")
+        stack.deploy(cluster.store, request, cluster.ids, 0, "me")
     request.check_index = cluster.store.store_version
-    stack.deploy(cluster.store, request, cluster.ids, "me")
+    stack.deploy(cluster.store, request, cluster.ids, 0, "me")
 
 
 def test_login_is_stored_on_the_service_not_in_its_spec(cluster) -> None:
