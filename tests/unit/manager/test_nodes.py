@@ -40,7 +40,7 @@ async def test_leader_is_asked_if_third_manager_is_reachable() -> None:
         get=lambda _, node_id: api.Node(id=node_id),
         nodes_by_hostname=lambda _: (),
         member=members.get,
-        members=members.values,
+        current_members=members.values,
     )
     core = SimpleNamespace(raft_id=1, leader=2, store=store)
     manager = SimpleNamespace(core=core, store=store, read=_read, reachable_members=lambda: None)
