@@ -370,7 +370,9 @@ def test_deployer_runs_the_shop_and_its_backups(
     for line in ("backup bank_data", "restore -f --as shop_copy --from offsite/bank_db shop_data"):
         assert "User ci may not" in deployer.run(f"volume {line}", 1)
     cluster.do("volume", "create", "bank_spare")
-    assert "shop_files" in deployer.run("volume prune -af")
+    deployer.run("run --rm --name shop_once --network none -v shop_spare:/v base sleep 0")
+    until(lambda: "shop_spare" in deployer.run("volume ls --filter dangling=true"))
+    assert "shop_spare" in deployer.run("volume prune -af")
     assert "bank_spare" in cluster.do("volume", "ls")
 
 
