@@ -172,6 +172,26 @@ Global___ContainerStatus: _TypeAlias = ContainerStatus  # noqa: Y015
 class TaskStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class TargetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     STATE_FIELD_NUMBER: _builtins.int
     TIMESTAMP_NS_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
@@ -180,6 +200,7 @@ class TaskStatus(_message.Message):
     ENDPOINTS_FIELD_NUMBER: _builtins.int
     CAUSE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    TARGETS_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
     NODE_AT_FAULT_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
@@ -202,6 +223,10 @@ class TaskStatus(_message.Message):
     def data(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The volumes and bind-mounted folders on the node's own disk that the task can write to."""
 
+    @_builtins.property
+    def targets(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps each anonymous volume in `data` to its path in the container."""
+
     def __init__(
         self,
         *,
@@ -213,12 +238,13 @@ class TaskStatus(_message.Message):
         endpoints: _abc.Iterable[Global___PortEndpoint] | None = ...,
         cause: Global___TaskCause.ValueType = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
+        targets: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
         node_at_fault: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "targets", b"targets", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -233,20 +259,27 @@ class TaskVolume(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     WRITABLE_FIELD_NUMBER: _builtins.int
     MUST_EXIST_FIELD_NUMBER: _builtins.int
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     writable: _builtins.bool
     must_exist: _builtins.bool
     """If true, the agent rejects the task instead of creating an empty volume."""
+    service_id: _builtins.str
+    """These are set for an anonymous volume, as in its VolumeRecord."""
+    target: _builtins.str
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         writable: _builtins.bool = ...,
         must_exist: _builtins.bool = ...,
+        service_id: _builtins.str = ...,
+        target: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["must_exist", b"must_exist", "name", b"name", "writable", b"writable"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["must_exist", b"must_exist", "name", b"name", "service_id", b"service_id", "target", b"target", "writable", b"writable"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

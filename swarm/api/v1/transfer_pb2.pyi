@@ -553,6 +553,29 @@ class DeleteRetiredStep(_message.Message):
 Global___DeleteRetiredStep: _TypeAlias = DeleteRetiredStep  # noqa: Y015
 
 @_typing.final
+class DiscardStep(_message.Message):
+    """Delete an anonymous volume that belongs to no service. The step fails if the volume stays. It is
+    not part of a transfer.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ONLY_IF_EMPTY_FIELD_NUMBER: _builtins.int
+    only_if_empty: _builtins.bool
+    def __init__(
+        self,
+        *,
+        only_if_empty: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_if_empty", b"only_if_empty"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiscardStep: _TypeAlias = DiscardStep  # noqa: Y015
+
+@_typing.final
 class VolumeStep(_message.Message):
     """What one node has to do for a transfer now. A step can be repeated, as after an agent's restart."""
 
@@ -571,6 +594,7 @@ class VolumeStep(_message.Message):
     INSTALL_FIELD_NUMBER: _builtins.int
     RETIRE_FIELD_NUMBER: _builtins.int
     DELETE_RETIRED_FIELD_NUMBER: _builtins.int
+    DISCARD_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Unique for the transfer and the action. Other fields may change while the step runs."""
     transfer_id: _builtins.str
@@ -596,6 +620,8 @@ class VolumeStep(_message.Message):
     def retire(self) -> Global___RetireStep: ...
     @_builtins.property
     def delete_retired(self) -> Global___DeleteRetiredStep: ...
+    @_builtins.property
+    def discard(self) -> Global___DiscardStep: ...
     def __init__(
         self,
         *,
@@ -612,12 +638,13 @@ class VolumeStep(_message.Message):
         install: Global___InstallStep | None = ...,
         retire: Global___RetireStep | None = ...,
         delete_retired: Global___DeleteRetiredStep | None = ...,
+        discard: Global___DiscardStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "delete_retired", b"delete_retired", "download", b"download", "fetch_images", b"fetch_images", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "send", b"send", "serve_repository", b"serve_repository"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "delete_retired", b"delete_retired", "discard", b"discard", "download", b"download", "fetch_images", b"fetch_images", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "send", b"send", "serve_repository", b"serve_repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "delete_retired", b"delete_retired", "download", b"download", "fetch_images", b"fetch_images", "id", b"id", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "send", b"send", "serve_repository", b"serve_repository", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "delete_retired", b"delete_retired", "discard", b"discard", "download", b"download", "fetch_images", b"fetch_images", "id", b"id", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "send", b"send", "serve_repository", b"serve_repository", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "download", "serve_repository", "fetch_images", "send", "receive", "install", "retire", "delete_retired"]  # noqa: Y015
+    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "download", "serve_repository", "fetch_images", "send", "receive", "install", "retire", "delete_retired", "discard"]  # noqa: Y015
     _WhichOneofArgType_action: _TypeAlias = _typing.Literal["action", b"action"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_action) -> _WhichOneofReturnType_action | None: ...
 

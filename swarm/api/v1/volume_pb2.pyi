@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
@@ -20,6 +21,27 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _ExpiryPhase:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ExpiryPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ExpiryPhase.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    EXPIRY_PHASE_CHECKING: _ExpiryPhase.ValueType  # 0
+    """The node deletes the volume if it is empty."""
+    EXPIRY_PHASE_KEEPING: _ExpiryPhase.ValueType  # 1
+    EXPIRY_PHASE_DELETING: _ExpiryPhase.ValueType  # 2
+    """The node deletes the volume. No service gets it any more."""
+
+class ExpiryPhase(_ExpiryPhase, metaclass=_ExpiryPhaseEnumTypeWrapper): ...
+
+EXPIRY_PHASE_CHECKING: ExpiryPhase.ValueType  # 0
+"""The node deletes the volume if it is empty."""
+EXPIRY_PHASE_KEEPING: ExpiryPhase.ValueType  # 1
+EXPIRY_PHASE_DELETING: ExpiryPhase.ValueType  # 2
+"""The node deletes the volume. No service gets it any more."""
+Global___ExpiryPhase: _TypeAlias = ExpiryPhase  # noqa: Y015
 
 @_typing.final
 class Volume(_message.Message):
@@ -86,6 +108,9 @@ class Volume(_message.Message):
     BACKUP_FIELD_NUMBER: _builtins.int
     IS_LOST_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    ALIAS_FIELD_NUMBER: _builtins.int
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     node_id: _builtins.str
     driver: _builtins.str
@@ -108,6 +133,12 @@ class Volume(_message.Message):
     """True if replicas wait for this data, but its node is down or was removed. Managers set this."""
     size_bytes: _builtins.int
     """The size at the latest measurement, if there is one. Listing a volume makes its node measure it."""
+    alias: _builtins.str
+    """For an anonymous volume, managers set the name that users know, such as "blog_redis:/data", the
+    name of its service, and that service's stack. The service may be removed.
+    """
+    service_name: _builtins.str
+    stack: _builtins.str
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -138,10 +169,13 @@ class Volume(_message.Message):
         backup: _backup_pb2.BackupStatus | None = ...,
         is_lost: _builtins.bool = ...,
         size_bytes: _builtins.int | None = ...,
+        alias: _builtins.str = ...,
+        service_name: _builtins.str = ...,
+        stack: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "meta", b"meta", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_abandoned", b"is_abandoned", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "size_bytes", b"size_bytes", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "alias", b"alias", "backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_abandoned", b"is_abandoned", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "service_name", b"service_name", "size_bytes", b"size_bytes", "stack", b"stack", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
@@ -200,6 +234,7 @@ class VolumeWriter(_message.Message):
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
     ONLY_TASK_ID_FIELD_NUMBER: _builtins.int
+    MAY_LEAVE_AFTER_FIELD_NUMBER: _builtins.int
     service_name: _builtins.str
     slot: _builtins.int
     """The slot is 0 in a global service."""
@@ -207,16 +242,19 @@ class VolumeWriter(_message.Message):
     """Set while the replica has had only one task on the volume. If that task never starts, the
     writer is removed again.
     """
+    may_leave_after: _builtins.str
+    """The id of a ServiceRevision. A user has agreed that the change after it may hide this data."""
     def __init__(
         self,
         *,
         service_name: _builtins.str = ...,
         slot: _builtins.int = ...,
         only_task_id: _builtins.str = ...,
+        may_leave_after: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["may_leave_after", b"may_leave_after", "only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -242,6 +280,11 @@ class VolumeRecord(_message.Message):
     CREATED_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    IS_TEMPORARY_FIELD_NUMBER: _builtins.int
+    EXPIRY_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
+    WRITTEN_AT_NS_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """NAME@NODE_ID."""
@@ -258,13 +301,28 @@ class VolumeRecord(_message.Message):
     created: _builtins.bool
     """True once a task has found the volume on the node's disk. No agent creates it empty again."""
     service_id: _builtins.str
-    """The service and slot that own an anonymous volume. Unless it is adopted, it is deleted with them."""
+    """The service and slot that have created an anonymous volume. If that service is removed, the
+    volume belongs to the next service of the same name (decision 79).
+    """
     slot: _builtins.int
+    target: _builtins.str
+    """The path at which an anonymous volume is mounted. Agents of 0.2.0 didn't report it."""
+    is_temporary: _builtins.bool
+    """True for an anonymous volume of `run --rm`, which is deleted with its container."""
+    lineage: _builtins.str
+    """`volume create --from` gives the original and its copy the same lineage. Only then is it
+    recorded how new the data is: the time of the copy, or the creation of the latest writing task.
+    """
+    written_at_ns: _builtins.int
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
     def writers(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeWriter]:
         """The most recent writers, oldest first."""
+
+    @_builtins.property
+    def expiry(self) -> Global___VolumeExpiry:
+        """Set while an anonymous volume belongs to no service."""
 
     @_builtins.property
     def backup(self) -> _backup_pb2.BackupStatus: ...
@@ -283,15 +341,48 @@ class VolumeRecord(_message.Message):
         created: _builtins.bool = ...,
         service_id: _builtins.str = ...,
         slot: _builtins.int = ...,
+        target: _builtins.str = ...,
+        is_temporary: _builtins.bool = ...,
+        expiry: Global___VolumeExpiry | None = ...,
+        lineage: _builtins.str = ...,
+        written_at_ns: _builtins.int = ...,
         backup: _backup_pb2.BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "expiry", b"expiry", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "hostname", b"hostname", "id", b"id", "key_digest", b"key_digest", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "slot", b"slot", "writers", b"writers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "slot", b"slot", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VolumeRecord: _TypeAlias = VolumeRecord  # noqa: Y015
+
+@_typing.final
+class VolumeExpiry(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    AT_NS_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    at_ns: _builtins.int
+    phase: Global___ExpiryPhase.ValueType
+    incarnation: _builtins.int
+    """The expiry counts only in this incarnation of the cluster. A restored cluster doesn't know
+    whether the volume was used again after the backup.
+    """
+    def __init__(
+        self,
+        *,
+        at_ns: _builtins.int = ...,
+        phase: Global___ExpiryPhase.ValueType = ...,
+        incarnation: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ns", b"at_ns", "incarnation", b"incarnation", "phase", b"phase"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeExpiry: _TypeAlias = VolumeExpiry  # noqa: Y015
 
 @_typing.final
 class VolumeRemoval(_message.Message):
