@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.pauses import PauseFailed
 from swarm.worker.runtime.port import ExecOptions, HealthStatus, Identity, RuntimeConfig
 from swarm.worker.runtime.select import driver_class
+from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.snapshot import take_snapshot
 from tests.support.needs import OCI, TRANSFERS, needs
@@ -170,3 +171,24 @@ async def test_killed_agent_leaves_nothing_paused(node: Node, with_pauser: bool)
         assert await node.is_still()
         await node.runtime.list()  # Every agent does this at its start.
     await node.await_write()
+
+
+@pytest.mark.parametrize("node", ["docker"], indirect=True)
+async def test_writer_is_outside_for_another_cluster(node: Node, tmp_path: Path):
+    identity = Identity("other", "n1")
+    other = driver_class("docker").from_config(RuntimeConfig(tmp_path, identity, node.arguments[3]))
+    await node.run("writer")
+    await node.run("reader", read_only=True)
+    names = [node.volume, str(node.folder)]
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(other.close)
+        assert not await node.runtime.volumes.find_outside_writers(names)
+        async with node.pause():
+            found = await other.volumes.find_outside_writers(names)
+        assert found == dict.fromkeys(names, f"{node.volume}.writer")
+        with pytest.raises(StepFailed, match="not part of the cluster"):
+            await Folders(other, identity).install(
+                api.VolumeStep(transfer_id="t1", volumes=[node.volume])
+            )
+        await node.runtime.kill("writer")
+        assert not await other.volumes.find_outside_writers(names)

@@ -35,6 +35,13 @@ class Volumes:
         """
         return 0
 
+    async def find_outside_writers(self, names: Collection[str]) -> dict[str, str]:  # noqa: ARG002
+        """Map volumes and folders to a running container outside the cluster that writes to them.
+
+        A folder is given as an absolute path. Names without such a container are left out.
+        """
+        return {}
+
     async def find_spare_folder(self) -> Path | None:
         """Return a path beside the volumes for copies of them. It must survive `swarm leave`."""
         return None

@@ -19,7 +19,7 @@ import secrets
 import shutil
 import time
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -29,7 +29,7 @@ from swarm.host.disk import FatalDiskError, fsync_folder, make_folder, write_dur
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.transfers import name_volumes
-from swarm.model.volumes import binds_folder, short_volume_name
+from swarm.model.volumes import binds_folder, describe_volume, short_volume_name
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.mounts import find_host_mount, is_on_local_disk
 from swarm.worker.runtime.oci.root import sync_file_system
@@ -105,6 +105,14 @@ class Folders:
             await asyncio.to_thread(_check_same_mount, name, folders[name], spare)
         return folders
 
+    async def check_no_outside_writer(self, names: Collection[str]) -> None:
+        """Raise StepFailed if a container outside the cluster writes to a volume or folder."""
+        for name, container in (await self._runtime.volumes.find_outside_writers(names)).items():
+            raise StepFailed(
+                f"Container {container} writes to {describe_volume(name)}, and is not part of the "
+                "cluster. Stop it, and try again."
+            )
+
     async def make_staging(self, transfer_id: str, names: Sequence[str]) -> dict[str, Path]:
         """Return the path of each volume's copy. Only the parent of these paths is created."""
         await self.find_movable(names, exist=False)
@@ -179,6 +187,7 @@ class Folders:
 
     async def _plan_install(self, step: api.VolumeStep, transfer: Path) -> dict[str, Any]:
         folders = await self.find_movable(step.volumes, exist=False)
+        await self.check_no_outside_writer(step.volumes)
         sources = {name: transfer / "staging" / name for name in folders}
         if step.install.kept_id:
             kept = await self._get_kept(step.install.kept_id)

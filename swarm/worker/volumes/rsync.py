@@ -55,6 +55,7 @@ async def send(
 ) -> None:
     """Copy the step's volumes into the staging folders of another node."""
     volumes = await folders.find_movable(step.volumes, exist=True)
+    await folders.check_no_outside_writer(step.volumes)
     pipe = api.RsyncPipe(
         transfer_id=step.transfer_id,
         is_last=step.send.is_last,

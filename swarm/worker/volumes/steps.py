@@ -164,6 +164,8 @@ class Steps:
     async def _download(self, step: api.VolumeStep, progress: ReportProgress) -> None:
         from swarm.worker.volumes.backup import download
 
+        # The install checks this too, but by then the tasks have been stopped.
+        await self.folders.check_no_outside_writer(step.volumes)
         staging = await self.folders.make_staging(step.transfer_id, step.volumes)
         work = await self.folders.make_work_folder(step.transfer_id)
         async with self._open_restic(step.download.repository, work) as restic:

@@ -13,8 +13,10 @@ from aiodocker import Docker, DockerError
 
 from swarm import api
 from swarm.model.volumes import is_anonymous_name, is_named_volume
-from swarm.worker.runtime.docker.errors import describe_error, engine_errors
+from swarm.worker.runtime.docker.contents import request_engine
+from swarm.worker.runtime.docker.errors import describe_error, engine_errors, raise_for_status
 from swarm.worker.runtime.docker.logs import unix_ns
+from swarm.worker.runtime.docker.outside_writers import is_outside, match_writers
 from swarm.worker.runtime.mounts import check_inherits_nothing, is_on_local_disk, volume_names
 from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import Volumes, node_volume
@@ -41,7 +43,7 @@ class DockerVolumes(Volumes):
         self._find_root = find_root
         self._docker = docker
         self._cluster_id = identity.cluster_id
-        self._shares_engine = identity.shares_engine
+        self._identity = identity
         self._adopted = adopted
 
     async def list(self) -> list[api.Volume]:
@@ -81,7 +83,7 @@ class DockerVolumes(Volumes):
         owner = labels.get(CLUSTER_LABEL)
         if owner is None and is_anonymous_name(name):
             return False
-        if owner in (None, self._cluster_id) and not self._shares_engine:
+        if owner in (None, self._cluster_id) and not self._identity.shares_engine:
             return True
         if asked_for:
             self._adopted.mkdir(parents=True, exist_ok=True)
@@ -105,6 +107,15 @@ class DockerVolumes(Volumes):
                 if error.status != 404:
                     raise
         return None
+
+    async def find_outside_writers(self, names: Collection[str]) -> dict[str, str]:
+        async with engine_errors("list containers"):
+            volumes = await self._list_matching({})
+            # Docker also lists the containers that are paused or about to restart.
+            async with request_engine(self._docker, "GET", "containers/json", {}) as response:
+                await raise_for_status(response)
+                outside = [one for one in await response.json() if is_outside(one, self._identity)]
+        return await asyncio.to_thread(match_writers, names, outside, volumes) if outside else {}
 
     async def find_spare_folder(self) -> Path:
         # Docker would take a folder among its volumes for a volume, and `prune` would delete it.
