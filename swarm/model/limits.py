@@ -316,6 +316,8 @@ AUDIT_STACKS_MAX = 4
 BACKUP_TARGETS_MAX = 100
 # Transfers are capped because they are listed in one message. Their rows stay for an hour.
 TRANSFERS_MAX = 5_000
+# The source of `volume create --from` may be a path, and Linux allows no longer one.
+COPY_SOURCE_LENGTH_MAX = 4096
 TRANSFER_ERROR_MAX = 1_000
 # Each channel's message is sent by a process of its own.
 CHANNELS_MAX = 16

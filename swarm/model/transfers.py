@@ -14,12 +14,14 @@ PROBE_REPOSITORY = "_target"
 
 
 def kind_name(transfer: api.Transfer) -> str:
-    """Return "backup", "restore" or "move"."""
+    """Return "backup", "restore", "move" or "copy"."""
     return api.TransferKind.Name(transfer.kind).removeprefix("TRANSFER_KIND_").lower()
 
 
 def describe_transfer(transfer: api.Transfer) -> str:
     """Return a text such as "move of shop_data, shop_wal"."""
+    if is_copy(transfer):
+        return f"copy of {' to '.join(map(short_volume_name, transfer.volumes))}"
     return f"{kind_name(transfer)} of {name_volumes(transfer.volumes)}"
 
 
@@ -29,6 +31,8 @@ def name_volumes(names: Iterable[str]) -> str:
 
 def describe_conflict(transfer: api.Transfer) -> str:
     """Return the error for a request that must wait until the transfer has ended."""
+    if is_copy(transfer):
+        return f"The {describe_transfer(transfer)} hasn't ended. Wait for it."
     return (
         f"The {describe_transfer(transfer)} hasn't ended. Wait for it, or end it with `swarmctl "
         f"volume {kind_name(transfer)} --cancel {short_volume_name(transfer.volumes[0])}`."
@@ -51,9 +55,13 @@ def is_running(transfer: api.Transfer) -> bool:
     return transfer.phase != api.TRANSFER_PHASE_WAITING and not has_ended(transfer)
 
 
+def is_copy(transfer: api.Transfer) -> bool:
+    return transfer.kind == api.TRANSFER_KIND_COPY
+
+
 def is_in_place(transfer: api.Transfer) -> bool:
-    """Return True if a restore replaces the volumes on the node that has them."""
-    return transfer.kind == api.TRANSFER_KIND_RESTORE and transfer.node_id == transfer.to_node_id
+    """Return True if a restore or a copy installs its volumes on the node that has the data."""
+    return transfer.node_id == transfer.to_node_id
 
 
 def used_node_ids(transfer: api.Transfer) -> list[str]:

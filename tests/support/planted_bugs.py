@@ -298,6 +298,7 @@ BUGS = {
     "download-not-awaited": Bug(COMPLETE, recipe="transfers"),
     "move-not-recorded": Bug(WITH_DATA, CONVERGES, recipe="transfers"),
     "cancelled-move-holds-tasks": Bug(CONVERGES, recipe="transfers"),
+    "writers-return-after-copy": Bug("a copy loses no write", recipe="transfers"),
     "transfers-overlap": Bug(
         "a volume or repository has one transfer at a time", recipe="transfers"
     ),

@@ -21,7 +21,7 @@ from swarm.manager.core.validate import backup_targets, objects, transfers
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.image_nodes import ImageNodes
-from swarm.model.transfers import PROBE_REPOSITORY, has_ended, is_running, used_node_ids
+from swarm.model.transfers import PROBE_REPOSITORY, has_ended, is_copy, is_running, used_node_ids
 
 # The agent gives up on a repository sooner. This limit applies only if the agent hangs.
 _READ_S = 55.0
@@ -124,6 +124,8 @@ class TransferMethods(ControlRequests):
             return transfers.new_backup
         if request.kind == api.TRANSFER_KIND_MOVE:
             return transfers.new_move
+        if request.kind == api.TRANSFER_KIND_COPY:
+            return transfers.new_copy
         if request.kind != api.TRANSFER_KIND_RESTORE:
             raise FailedPrecondition("This manager doesn't know that kind of transfer.")
         if request.kept_id:
@@ -171,12 +173,13 @@ def _view_of(view: View, transfer: api.Transfer) -> api.TransferView:
     has_arrived = has_ended(transfer) and transfer.to_node_id and not transfer.error
     group = group_of(view, transfer.volumes, transfer.to_node_id if has_arrived else node_id)
     is_restore = transfer.kind == api.TRANSFER_KIND_RESTORE
+    writers = sorted(row.name for row in filter(None, map(view.service, transfer.writer_ids)))
     return api.TransferView(
         transfer=transfer,
         hostname=records.node_name(view, name, node_id) if node_id else "",
         to_hostname=view.node_name(transfer.to_node_id) if transfer.to_node_id else "",
         target_name=(view.get(api.BackupTarget, transfer.target_id) or api.BackupTarget()).name,
-        services=group.service_names,
+        services=writers if is_copy(transfer) else group.service_names,
         replaced=[
             one for one in transfer.volumes if is_restore and records.get_record(view, one, node_id)
         ],

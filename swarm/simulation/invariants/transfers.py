@@ -1,4 +1,4 @@
-"""Invariants for backups, restores and moves. Those about single steps are in volume_steps.py."""
+"""Invariants for backups, restores, moves and copies. See volume_steps.py for single steps."""
 
 from __future__ import annotations
 
@@ -6,26 +6,33 @@ from collections.abc import Callable, Sequence
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.transfers import describe_transfer, is_running, used_node_ids
+from swarm.model.transfers import describe_transfer, is_copy, is_running, used_node_ids
 from swarm.simulation.invariants.volumes import VolumeInvariants
 from swarm.simulation.violation import Violation
 from swarm.simulation.world.containers import Containers
 
 
 class TransferInvariants:
-    """Checks that transfers take turns, and that a move takes every write along."""
+    """Checks that transfers take turns, and that a move or a copy takes every write along."""
 
     def __init__(self, volumes: VolumeInvariants, disk_of: Callable[[str], Containers]) -> None:
         self._volumes = volumes
         self._disk_of = disk_of
         self._running: dict[str, api.Transfer] = {}
+        # Maps each service that a copy has stopped to that copy, until the service changes again.
+        self._copy_by_service_id: dict[str, api.Transfer] = {}
 
     def on_new_cluster(self) -> None:
         self._running.clear()
+        self._copy_by_service_id.clear()
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             old, new = change.old, change.new
+            if isinstance(new, api.ServiceRevision):
+                self._copy_by_service_id.pop(new.service_id, None)
+            elif isinstance(new, api.Task) and not (isinstance(old, api.Task) and old.node_id):
+                self._check_stopped(new)
             if not (isinstance(old, api.Transfer) and isinstance(new, api.Transfer)):
                 continue
             self._running.pop(new.id, None)
@@ -34,6 +41,23 @@ class TransferInvariants:
                 self._running[new.id] = new
             elif old.phase != new.phase == api.TRANSFER_PHASE_RETIRING:
                 self._check_moved(new)
+            elif is_copy(new) and is_running(old) and not new.error:
+                self._check_copied(new)
+                self._copy_by_service_id |= dict.fromkeys(new.writer_ids, new)
+
+    def _check_stopped(self, task: api.Task) -> None:
+        copy = self._copy_by_service_id.get(task.service_id)
+        if copy is not None and task.node_id == copy.node_id:
+            raise Violation(
+                "a copy loses no write",
+                f"{task.service_name} starts again after the {describe_transfer(copy)}",
+            )
+
+    def _check_copied(self, copy: api.Transfer) -> None:
+        disk = self._disk_of(copy.node_id)
+        old, new = map(disk.volumes.get, copy.volumes)
+        if old and (new is None or new.is_torn or old.rows != new.rows):
+            raise Violation("a copy loses no write", f"the {describe_transfer(copy)} is incomplete")
 
     def _check_alone(self, transfer: api.Transfer) -> None:
         for other in self._running.values():

@@ -1,11 +1,12 @@
-"""Planted bugs in backups, restores and moves."""
+"""Planted bugs in backups, restores, moves and copies."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import Draft, View
-from swarm.manager.core.transfers import outcomes, phases, steps, turns
+from swarm.manager.core.transfers import copies, outcomes, phases, steps, turns
 from swarm.model import transfers
 from swarm.model.messages import copy_with
 from swarm.simulation.patching import Real, mutant, stub
@@ -52,6 +53,12 @@ def cancelled_move_holds_tasks(real: Real, transfer: api.Transfer) -> list[str]:
     return real(
         copy_with(transfer, phase=api.TRANSFER_PHASE_STOPPING) if transfer.cancelled else transfer
     )
+
+
+@mutant(copies.stop_writers)
+def writers_return_after_copy(_real: Real, _ctx: PassContext, copy: api.Transfer) -> list[str]:
+    """Plant a bug in which services write to the original again after a copy."""
+    return list(copy.writer_ids)
 
 
 # This planted bug takes a failed step for one that has succeeded.

@@ -1,4 +1,4 @@
-"""A simulated user who backs up, restores and moves volumes, and who drains their nodes."""
+"""A simulated user who backs up, restores, moves and copies volumes, and who drains their nodes."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import backup_targets, objects, service, transfers
+from swarm.manager.core.validate import backup_targets, objects, resolve, service, transfers
 from swarm.manager.core.volumes.records import records_named
 from swarm.model.messages import copy_with
+from swarm.model.modes import with_replicas
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.transfers import has_ended
 from swarm.simulation.invariants import CheckedCluster
@@ -32,7 +33,8 @@ class TransferUser:
 
     def run(self, until: float) -> control.Steps:
         rng, client = self._rng, self._client
-        actions = (*[self._move, self._restore] * 2, self._back_up, self._cancel, self._drain)
+        actions = [self._move, self._restore] * 2
+        actions += [self._back_up, self._cancel, self._drain, self._copy]
         yield from client.write("adds a target", _add_target)
         yield from client.create_service(_new_ledger(schedule="*/4 * * * * *"))
         yield from client.create_service(_new_spec(_READER, "ledger-log", read_only=True))
@@ -65,6 +67,20 @@ class TransferUser:
             yield 2.0
         to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
         yield from self._start(build, api.TRANSFER_KIND_RESTORE, record, to_node)
+
+    def _copy(self, _record: api.VolumeRecord) -> control.Steps:
+        """Copy the database's log, and start the database again a while later."""
+        name = f"copy-{self._cluster.new_number()}"
+        request = api.CreateTransferRequest(
+            kind=api.TRANSFER_KIND_COPY, volume="ledger-log", as_name=name
+        )
+
+        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+            return objects.create(transfers.new_copy(view, request, ids.new()), _LEDGER)
+
+        yield from self._client.write(f"copies ledger-log to {name}", build)
+        yield self._rng.uniform(2.0, 5.0)
+        yield from self._client.write("starts the ledger", _start_ledger)
 
     def _start(
         self,
@@ -110,6 +126,11 @@ class TransferUser:
 def _add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
     request = api.CreateBackupTargetRequest(name=_TARGET, location="s3:host/b", password="p" * 20)
     return objects.create(backup_targets.new_target(view, request, ids.new()), _LEDGER)
+
+
+def _start_ledger(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
+    row = resolve.service(view, _LEDGER)
+    return service.update(view, row.id, 0, with_replicas(view.current_spec(row.id), 1), _LEDGER)
 
 
 def _end_backups(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:

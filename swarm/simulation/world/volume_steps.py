@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -81,6 +81,11 @@ class StepRunner:
                 yield from self._stage(self, step, {name: backup[old] for name, old in pairs})
             case "send":
                 yield from self._send(step)
+            case "copy":
+                source, name = step.volumes
+                copy = self._copy_volumes([source])[source]
+                copy.is_torn = self._disk.volumes[source] in self._disk.written_now()
+                yield from self._stage(self, step, {name: copy})
             case "install":
                 self._install(step)
             case "retire":
@@ -91,14 +96,14 @@ class StepRunner:
                 pass
         yield self._rng.uniform(0.01, 0.1)
 
-    def _copy_volumes(self, step: api.VolumeStep) -> dict[str, Volume]:
-        if missing := [name for name in step.volumes if name not in self._disk.volumes]:
+    def _copy_volumes(self, names: Sequence[str]) -> dict[str, Volume]:
+        if missing := [name for name in names if name not in self._disk.volumes]:
             raise _StepFailed(f"volume {missing[0]} is missing")
-        found = {name: self._disk.volumes[name] for name in step.volumes}
+        found = {name: self._disk.volumes[name] for name in names}
         return {name: replace(volume, rows={*volume.rows}) for name, volume in found.items()}
 
     def _back_up(self, step: api.VolumeStep, backup: api.VolumeBackup) -> _Work:
-        snapshot = self._copy_volumes(step)
+        snapshot = self._copy_volumes(step.volumes)
         yield self._rng.uniform(0.05, 1.0)
         backup.id = f"b{self._cluster.new_number()}."
         self._cluster.backups[backup.id] = snapshot
@@ -108,7 +113,7 @@ class StepRunner:
             if self._is_received(step):
                 break
             yield 0.3
-        copies = self._copy_volumes(step)
+        copies = self._copy_volumes(step.volumes)
         written = self._disk.written_now()
         for name, copy in copies.items():
             copy.is_torn = self._disk.volumes[name] in written

@@ -92,7 +92,8 @@ class Steps:
 
 
 def _needs_quiet(step: api.VolumeStep) -> bool:
-    return step.WhichOneof("action") in ("install", "retire") or step.send.is_last
+    is_last_pass = step.send.is_last or step.copy.is_last
+    return is_last_pass or step.WhichOneof("action") in ("install", "retire")
 
 
 def _data_of(machine: TaskStateMachine) -> list[str]:

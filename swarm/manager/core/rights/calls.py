@@ -28,8 +28,10 @@ from swarm.manager.core.rights.transactions import (
 )
 from swarm.manager.core.store import StoreObject, View, noun_of
 from swarm.manager.core.validate import images, objects, resolve, transfers
+from swarm.manager.core.validate.copy_sources import find_source
 from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.manager.core.validate.volume_choices import full_name
+from swarm.manager.core.volumes.records import get_record
 from swarm.model.isolation import confines_nothing
 from swarm.model.reference import scope_build_digest
 from swarm.model.stacks import owns_stack, stack_of_annotations
@@ -247,6 +249,8 @@ def _volume_names(view: View, request: Message) -> list[str]:
             references = request.names
         case api.ListBackupsRequest():
             references = [request.volume]
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY):
+            return [find_source(view, request.volume)[0], request.as_name]
         case api.CreateTransferRequest():
             references = filter(None, (request.volume, request.as_name))
         case _:
@@ -298,6 +302,10 @@ def _check_options(view: View, user: api.User, request: Message) -> None:
             action = "remove kept folders"
         case api.ListProcessesRequest() if request.ps_args not in _PS_ARGUMENTS:
             raise refuse(user, "give these arguments to ps", "Use none, -ef or aux.")
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY):
+            # A volume that the cluster hasn't placed may be bound to any folder of its node.
+            if get_record(view, *find_source(view, request.volume)) is None:
+                action = "copy data that no task has used"
         case api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP | api.TRANSFER_KIND_MOVE):
             pass
         case api.CreateTransferRequest() | api.ListBackupsRequest():

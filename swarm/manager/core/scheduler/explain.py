@@ -37,14 +37,14 @@ _SUMMARIES = {
     Reason.MAX_REPLICAS: "max replicas per node limit exceed",
     Reason.STILL_STOPPING: "the previous task is still stopping on {}",
     Reason.UNHEALTHY: "{} unhealthy",
-    Reason.TRANSFER: "a volume is being moved or restored on {}",
+    Reason.TRANSFER: "a volume is being moved, copied or restored on {}",
 }
 _STOP_FIRST = (
     "The running task needs its place until the new one runs. Update with --update-order "
     "stop-first."
 )
 _STILL_STOPPING = "is still stopping the previous task, which uses the same volume"
-_TRANSFER = "has a volume of the task that is being moved or restored"
+_TRANSFER = "has a volume of the task that is being moved, copied or restored"
 _PORT_FAULTS_SHOWN = 5
 _NODES_SHOWN = 10
 _NUMBERS = re.compile(r"\b\d+ nodes?\b")

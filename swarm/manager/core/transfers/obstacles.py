@@ -13,6 +13,7 @@ from swarm.manager.core.scheduler.explain import explain_rejection
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.transfers import copies
 from swarm.manager.core.transfers.turns import find_waiting_restores
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import (
@@ -22,7 +23,7 @@ from swarm.manager.core.volumes.groups import (
     mounted_by,
 )
 from swarm.model.settings import SHARED_VOLUMES
-from swarm.model.transfers import is_in_place, is_running
+from swarm.model.transfers import is_copy, is_in_place, is_running
 from swarm.model.volumes import describe_volume, writable_sources
 
 _REASONS_SHOWN = 3
@@ -36,7 +37,7 @@ def find_obstacle(view: View, nodes: NodeSet, transfer: api.Transfer) -> str:
 
 
 def is_irrevocable(transfer: api.Transfer) -> bool:
-    """Return True if only the node knows whether a restore has already replaced its volumes."""
+    """Return True if only the node knows whether it has already installed the volumes."""
     return transfer.phase == api.TRANSFER_PHASE_INSTALLING and is_in_place(transfer)
 
 
@@ -57,6 +58,10 @@ def choose_destination(view: View, nodes: NodeSet, transfer: api.Transfer) -> st
 
 
 def _list_obstacles(view: View, nodes: NodeSet, transfer: api.Transfer) -> Iterator[str]:
+    if is_copy(transfer):
+        yield from _check_node(view, transfer.node_id, "has the data")
+        yield from copies.list_obstacles(view, transfer)
+        return
     group = group_of(view, transfer.volumes, transfer.node_id)
     if transfer.kind == api.TRANSFER_KIND_RESTORE:
         yield from _check_replaced(view, transfer)

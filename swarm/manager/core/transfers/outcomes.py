@@ -9,6 +9,7 @@ from swarm.manager.core.store import Draft
 from swarm.manager.core.volumes import records
 from swarm.model.limits import TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
+from swarm.model.transfers import is_copy
 from swarm.model.units import blank_unprintable, ellipsis
 
 _BACKUP_ID_LENGTH = 64
@@ -28,6 +29,11 @@ def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int
             if not transfer.cancelled:
                 record.backup.error = error
             draft.replace(record)
+    may_be_installed = transfer.cancelled and transfer.phase == api.TRANSFER_PHASE_INSTALLING
+    if is_copy(transfer) and may_be_installed and (node := draft.node(transfer.node_id)):
+        # The tasks return to the original, so no service may start on this copy later.
+        outdated = records.new_record(transfer.volumes[1], node)
+        _put_record(draft, copy_with(outdated, adopted=True, abandoned=True, created=True))
 
 
 def record_backup(
@@ -66,16 +72,41 @@ def record_new_place(draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
     draft.replace(copy_with(ended, phase=api.TRANSFER_PHASE_RETIRING) if is_move else ended)
     for name in transfer.volumes:
         old = records.get_record(draft, name, transfer.node_id)
-        present = records.get_record(draft, name, node.id)
         new = _succeed_record(draft, old, name, node)
-        new.meta.CopyFrom(present.meta if present is not None else api.Meta())
-        (draft.create if present is None else draft.replace)(new)
+        _put_record(draft, new)
         if old is None or old.id == new.id:
             continue
         if is_move:
             draft.delete(api.TABLE_VOLUME_RECORD, old.id)
         else:  # Its node may return, with data that is newer than the backup.
             draft.replace(copy_with(old, abandoned=True))
+
+
+def record_copy(draft: Draft, transfer: api.Transfer, stopped_ids: list[str], now_ns: int) -> None:
+    """Record the new volume, and that its data is as new as the original's."""
+    node = draft.node(transfer.node_id)
+    assert node is not None, "a transfer fails if its node is removed"
+    ended = _ended(transfer, now_ns)
+    ended.writer_ids[:] = stopped_ids
+    draft.replace(ended)
+    source, name = transfer.volumes
+    stored = records.get_record(draft, source, node.id)
+    old = stored or records.new_record(source, node)
+    if not old.lineage:
+        old = copy_with(old, lineage=old.id, written_at_ns=now_ns)
+    if stored is not None:
+        draft.replace(old)
+    new = copy_with(records.new_record(name, node), adopted=True, created=True)
+    new.lineage, new.written_at_ns = old.lineage, old.written_at_ns
+    for writer in old.writers:
+        new.writers.add(service_name=writer.service_name, slot=writer.slot)
+    _put_record(draft, new)
+
+
+def _put_record(draft: Draft, record: api.VolumeRecord) -> None:
+    present = draft.get(api.VolumeRecord, record.id)
+    record.meta.CopyFrom(present.meta if present is not None else api.Meta())
+    (draft.create if present is None else draft.replace)(record)
 
 
 def _succeed_record(

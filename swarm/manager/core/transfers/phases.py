@@ -11,14 +11,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.transfers import outcomes, steps
+from swarm.manager.core.transfers import copies, outcomes, steps
 from swarm.manager.core.transfers.obstacles import find_obstacle
 from swarm.manager.core.transfers.turns import choose_manager, waits_for
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import find_users
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
-from swarm.model.transfers import has_ended
+from swarm.model.transfers import has_ended, is_copy
 from swarm.model.units import NS_PER_HOUR
 
 _Phase = api.TransferPhase.ValueType
@@ -26,6 +26,12 @@ _FIRST_PHASES = (
     api.TRANSFER_PHASE_WAITING,
     api.TRANSFER_PHASE_PREPARING,
     api.TRANSFER_PHASE_COPYING,
+)
+_ALL_PHASES = (
+    *_FIRST_PHASES,
+    api.TRANSFER_PHASE_STOPPING,
+    api.TRANSFER_PHASE_LAST_PASS,
+    api.TRANSFER_PHASE_INSTALLING,
 )
 # The phases before a transfer ends.
 _PHASES_BY_KIND: Mapping[int, Sequence[_Phase]] = {
@@ -35,12 +41,8 @@ _PHASES_BY_KIND: Mapping[int, Sequence[_Phase]] = {
         api.TRANSFER_PHASE_STOPPING,
         api.TRANSFER_PHASE_INSTALLING,
     ),
-    api.TRANSFER_KIND_MOVE: (
-        *_FIRST_PHASES,
-        api.TRANSFER_PHASE_STOPPING,
-        api.TRANSFER_PHASE_LAST_PASS,
-        api.TRANSFER_PHASE_INSTALLING,
-    ),
+    api.TRANSFER_KIND_MOVE: _ALL_PHASES,
+    api.TRANSFER_KIND_COPY: _ALL_PHASES,
 }
 # The old node keeps the folders of a move for at least this long.
 KEEP_NS = 24 * NS_PER_HOUR
@@ -99,6 +101,8 @@ def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
         draft.replace(changed)
     elif transfer.kind == api.TRANSFER_KIND_BACKUP:
         outcomes.record_backup(draft, transfer, results[0], ctx.now_ns)
+    elif is_copy(transfer):
+        outcomes.record_copy(draft, transfer, copies.stop_writers(ctx, transfer), ctx.now_ns)
     else:
         outcomes.record_new_place(draft, transfer, ctx.now_ns)
 

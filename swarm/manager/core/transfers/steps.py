@@ -22,7 +22,7 @@ from swarm.manager.core.volumes.groups import (
 )
 from swarm.model import settings
 from swarm.model.stacks import anonymous_volume_labels
-from swarm.model.transfers import has_ended
+from swarm.model.transfers import has_ended, is_copy
 from swarm.model.units import NS_PER_HOUR
 
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
@@ -34,7 +34,8 @@ NodeStep = tuple[str, api.VolumeStep]
 
 def steps_of(view: View, transfer: api.Transfer) -> list[NodeStep]:
     """Return the steps of the transfer's phase, each with the id of its node."""
-    return list(_Steps(view, transfer).build())
+    steps = _Steps(view, transfer)
+    return list(steps.build_for_copy() if is_copy(transfer) else steps.build())
 
 
 def steps_of_node(view: View, node_id: str) -> api.VolumeSteps:
@@ -109,6 +110,16 @@ class _Steps:
                 yield self._step(transfer.node_id, delete_retired=api.DeleteRetiredStep())
             case _:
                 pass
+
+    def build_for_copy(self) -> Iterator[NodeStep]:
+        node_id, phase = self.transfer.node_id, self.transfer.phase
+        if phase in (api.TRANSFER_PHASE_COPYING, api.TRANSFER_PHASE_LAST_PASS):
+            is_last = phase == api.TRANSFER_PHASE_LAST_PASS
+            yield self._step(node_id, copy=api.CopyStep(is_last=is_last))
+        elif phase == api.TRANSFER_PHASE_INSTALLING:
+            _, step = self._step(node_id, install=api.InstallStep(labels=[api.VolumeLabels()]))
+            del step.volumes[0]  # The original stays as it is.
+            yield node_id, step
 
     def _step(self, node_id: str, **action: Any) -> NodeStep:
         transfer = self.transfer

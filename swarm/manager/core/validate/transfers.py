@@ -1,4 +1,4 @@
-"""Validate requests to back up, restore or move a volume, and to cancel that."""
+"""Validate requests to back up, restore, move or copy a volume, and to cancel that."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -9,11 +9,12 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_owner
-from swarm.manager.core.transfers import backups
+from swarm.manager.core.transfers import backups, copies
 from swarm.manager.core.transfers.obstacles import choose_destination, find_obstacle, is_irrevocable
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_name
 from swarm.manager.core.validate.backup_targets import find_target
+from swarm.manager.core.validate.copy_sources import find_source
 from swarm.manager.core.validate.volume_choices import find_on_node, full_name
 from swarm.manager.core.validate.volumes import check_volume_name
 from swarm.manager.core.volumes import records
@@ -26,6 +27,7 @@ from swarm.model.transfers import (
     describe_conflict,
     describe_transfer,
     has_ended,
+    is_copy,
     kind_name,
     name_volumes,
     used_node_ids,
@@ -162,6 +164,17 @@ def new_move(view: View, request: api.CreateTransferRequest, key: str) -> api.Tr
     return _checked(view, transfer, to_node_id)
 
 
+def new_copy(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
+    source, node_id = find_source(view, request.volume)
+    name = request.as_name
+    check_volume_name(name)
+    if name == source or is_anonymous_name(name):
+        raise InvalidRequest("The copy needs a name of its own. Choose another name.")
+    transfer = api.Transfer(id=key, kind=request.kind, volumes=[source, name], node_id=node_id)
+    transfer.writer_ids.extend(service.id for service in copies.find_writers(view, transfer))
+    return _checked(view, transfer, node_id)
+
+
 def new_restore(
     view: View, request: api.CreateTransferRequest, key: str, found: Sequence[api.VolumeBackup]
 ) -> api.Transfer:
@@ -258,6 +271,8 @@ def cancel(view: View, key: str, who: str) -> api.Transaction:
     if has_ended(transfer):
         raise FailedPrecondition(f"The {what} has ended already.")
     if is_irrevocable(transfer) and not is_down(view.node(transfer.node_id)):
+        if is_copy(transfer):
+            raise FailedPrecondition(f"The {what} is about to end.")
         raise FailedPrecondition(
             f"The {what} is replacing the data now. Find the old data afterwards with `swarmctl "
             "volume ls --kept`."
@@ -340,7 +355,7 @@ def _checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfe
     # Scheduled backups have no limit, and must not use up the turns of restores.
     if sum(row.kind == transfer.kind for row in view.rows(api.Transfer)) >= TRANSFERS_MAX:
         raise FailedPrecondition(
-            f"There were {TRANSFERS_MAX} {kind_name(transfer)}s lately. Try again later."
+            f"There were {TRANSFERS_MAX} {kind_name(transfer)} requests lately. Try again later."
         )
     nodes = NodeSet()
     if transfer.kind != api.TRANSFER_KIND_BACKUP:

@@ -33,7 +33,11 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
 
 PASSWORD = "the user's password"
 HOUR_S = 3600
-NEW_ROW_BY_KIND = {"backup": transfers.new_backup, "move": transfers.new_move}
+NEW_ROW_BY_KIND = {
+    "backup": transfers.new_backup,
+    "move": transfers.new_move,
+    "copy": transfers.new_copy,
+}
 
 
 @pytest.fixture

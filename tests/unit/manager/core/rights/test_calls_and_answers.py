@@ -174,6 +174,18 @@ def test_signal_that_changes_no_row_is_recorded(cluster: StacksWithUsers) -> Non
     assert audit.describe_call(cluster.store, cluster.deployer, request) is None
 
 
+def test_deployer_copies_only_own_recorded_volumes(cluster: StacksWithUsers) -> None:
+    def copy(source: str, name: str = "shop_new") -> Message:
+        return api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY, volume=source, as_name=name)
+
+    for name in ("shop_data", "bank_data", "/shop_data"):
+        row = api.VolumeRecord(id=f"{name}@n1", name=name, node_id="n1", adopted=True)
+        cluster.write(ROOT, lambda row=row: objects.create(row, ""))
+    call(cluster, copy("shop_data"))
+    others = map(copy, ["n1:bank_data", "n1:/shop_data", "n1:shop_unknown"])
+    assert_refused(cluster, copy("shop_data", "bank_new"), *others)
+
+
 def test_transfer_touches_only_own_volumes_and_services(cluster: StacksWithUsers) -> None:
     def create(**fields) -> None:
         row = api.Transfer(id=cluster.ids.new(), node_id="n1", phase=api.TRANSFER_PHASE_DONE)
