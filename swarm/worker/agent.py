@@ -233,6 +233,8 @@ class Agent:
                 )
             case effects.CancelPrepare(task_id):
                 self._cancel_work("prepare", task_id)
+            case effects.FindOutsideWriters(task_id, names):
+                self._spawn("writers", task_id, self._find_outside_writers(task_id, names))
             case effects.Start(task_id):
                 self._spawn("start", task_id, self._start_task(task_id))
             case effects.Wait(task_id):
@@ -331,6 +333,14 @@ class Agent:
         """
         if task.cancelled():
             self.deliver(events.PrepareFailed(task_id, "cancelled"))
+
+    async def _find_outside_writers(self, task_id: str, names: Sequence[str]) -> None:
+        try:
+            found = await self._runtime.volumes.find_outside_writers(names)
+        except Exception as error:
+            self.deliver(events.OutsideWritersFound(task_id, {}, error_text(error)))
+        else:
+            self.deliver(events.OutsideWritersFound(task_id, found))
 
     async def _start_task(self, task_id: str) -> None:
         try:

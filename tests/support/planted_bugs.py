@@ -291,6 +291,9 @@ BUGS = {
     "stopping-writer-ignored": Bug(
         "no task starts on a volume that a stopping task writes to", recipe="databases"
     ),
+    "outside-writer-ignored": Bug(
+        "no task starts on a volume that an outside container writes to", recipe="databases"
+    ),
     "last-pass-too-early": Bug(MOVED, COMPLETE, recipe="transfers"),
     "restore-under-running-task": Bug(
         "no volume is replaced under a running task", recipe="transfers"

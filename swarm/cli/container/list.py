@@ -72,15 +72,20 @@ def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
 
 
 def _print_pending_reason(client: Client, service_id: str) -> None:
-    """Print why a task hasn't been scheduled yet.
+    """Print why a task hasn't started yet.
 
     Watch events don't include the reason, so this fetches the task from the manager.
     """
     with contextlib.suppress(SwarmError, ValueError), contextlib.closing(client):
         tasks = client.tasks.list(service_ids=[service_id])
         task = max(tasks, key=lambda view: view.task.meta.created_at_ns, default=None)
-        if task is not None and task.task.status.state == api.TASK_STATE_PENDING:
-            click.echo(f"swarmctl: waiting for a node: {task.task.status.err}", err=True)
+        if task is not None and task.task.status.err and not is_terminal(task.task):
+            print_wait(task.task.status)
+
+
+def print_wait(status: api.TaskStatus) -> None:
+    goal = "to start" if status.state >= api.TASK_STATE_READY else "for a node"
+    click.echo(f"swarmctl: waiting {goal}: {status.err}", err=True)
 
 
 @docker_command(

@@ -92,8 +92,8 @@ def print_tasks(
 
 
 def _explain_waiting(tasks: Iterable[api.Task]) -> None:
-    """Print the full reasons why tasks have no node, because the table cuts them short."""
-    waiting = (t for t in tasks if t.status.state == api.TASK_STATE_PENDING and t.status.err)
+    """Print the full reasons why tasks wait, because the table cuts them short."""
+    waiting = (t for t in tasks if t.status.state < api.TASK_STATE_RUNNING and t.status.err)
     for line in sorted({f"{task.service_name} waits: {task.status.err}" for task in waiting}):
         click.echo(line, err=True)
 

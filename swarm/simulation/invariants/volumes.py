@@ -123,6 +123,11 @@ class VolumeInvariants:
     def _check_alone(self, task: api.Task, volume: Volume, disk: Containers) -> None:
         if MULTI_WRITER.value_in(self._mirror.spec_of(task)):
             return
+        if disk.find_outside_writers([volume.description.name]):
+            raise Violation(
+                "no task starts on a volume that an outside container writes to",
+                f"task {short_id(task.id)} starts on {volume.description.name} of {disk.name}",
+            )
         released_at = self._released_at.get(task.id, 0)
         for other in disk.running_ids():
             if self._stopped_at.get(other, released_at) < released_at and volume in disk.written_by(

@@ -12,6 +12,7 @@ from swarm.manager.core.volumes import records, writers
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.patching import Real, mutant, stub
+from swarm.worker.core import outside_writers
 from swarm.worker.core.task import TaskStateMachine
 
 
@@ -55,3 +56,6 @@ stub("renamed-service-starts-empty", volume_affinity._Search._locate_foreign, re
 # With this planted bug, neither the managers nor the agent wait for a stopping writer.
 stub("stopping-writer-ignored", writers._must_end_first, returns=False)
 stub("stopping-writer-ignored", TaskStateMachine.is_stopping, returns=False)
+
+# This planted bug starts a task although a container outside the cluster writes to its volume.
+stub("outside-writer-ignored", outside_writers.why_waiting, returns="")

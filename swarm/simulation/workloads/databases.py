@@ -20,6 +20,7 @@ from swarm.simulation.world.loop import Signal, Wait
 # These numbers name the two users' clients. No other client has them.
 _OWNER, _ADVISED = 90, 91
 _BACKUP = "backup"
+_OUTSIDE_WRITER_S = 1.5  # This is longer than a task takes to start.
 
 # A volume's name, a node's id, and what to do with that volume.
 _Advice = tuple[str, str, api.VolumeAction.ValueType]
@@ -62,7 +63,17 @@ class DatabaseUser:
     def _scale_to_zero(self) -> control.Steps:
         yield from self._client.scale_named(self._name, 0)
         yield self._rng.uniform(0.0, 1.0)
+        self._start_outside_writers()
         yield from self._client.scale_named(self._name, 1)
+
+    def _start_outside_writers(self) -> None:
+        """Use the stopped database's volume with `docker run` for a moment."""
+        for machine in self._cluster.machines.values():
+            disk = machine.containers
+            volume = disk.volumes.get(ORDERS)
+            # Nothing can protect a task that has just passed the check.
+            if volume and not any(volume in disk.written_by(key) for key in disk.unstarted_ids()):
+                volume.outside_writer_until = self._cluster.loop.now + _OUTSIDE_WRITER_S
 
     def _start_backups(self) -> control.Steps:
         """Mount the database's volume on every node, which creates empty ones."""

@@ -322,6 +322,9 @@ class AgentHost(Restartable):
             case effects.Prepare(run):
                 check_allowed(self.name, run, self._allowed)
                 self._submit_after(*containers.prepare(run))
+            case effects.FindOutsideWriters(task_id, names):
+                writers = containers.find_outside_writers(names)
+                self._submit_soon(events.OutsideWritersFound(task_id, writers))
             case effects.Start(task_id):
                 if (container := containers.by_task.get(task_id)) and container.started is None:
                     check_allowed(self.name, container.run, self._allowed)
@@ -381,6 +384,8 @@ class AgentHost(Restartable):
                 return events.RuntimeListFailed(error)
             case effects.ListVolumes():
                 return events.VolumesListFailed(error)
+            case effects.FindOutsideWriters(task_id):
+                return events.OutsideWritersFound(task_id, {}, error)
             case effects.Start(task_id):
                 return events.StartFailed(task_id, error)
             case effects.Wait(task_id):

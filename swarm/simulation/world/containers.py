@@ -88,6 +88,8 @@ class Volume:
     rows: set[str] = field(default_factory=set[str])
     # True for a copy that is unfinished, or that was made while a task wrote to the original.
     is_torn: bool = False
+    # A container outside the cluster writes to the volume until this time.
+    outside_writer_until: float = 0.0
 
 
 @dataclass(slots=True)
@@ -174,6 +176,12 @@ class Containers:
         mounts = container_mounts(self.by_task[task_id].run, {}, self.name)
         names = writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
         return [self.volumes[name] for name in names if name in self.volumes]
+
+    def find_outside_writers(self, names: Sequence[str]) -> dict[str, str]:
+        known = filter(self.volumes.__contains__, names)
+        return {
+            n: "outsider" for n in known if self.volumes[n].outside_writer_until > self.loop.now
+        }
 
     def written_now(self) -> list[Volume]:
         """Return the volumes that a running container can write to."""

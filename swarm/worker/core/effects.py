@@ -92,6 +92,17 @@ class CancelPrepare:
 
 
 @dataclass(frozen=True, slots=True)
+class FindOutsideWriters:
+    """Look for containers outside the cluster that write to these volumes and folders.
+
+    The result is OutsideWritersFound.
+    """
+
+    task_id: str
+    names: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
 class Start:
     """Start a task's container, or adopt it if it is already running.
 
@@ -361,7 +372,9 @@ class KeepTransferFiles:
 
 StepEffect = RunStep | CancelStep | KeepTransferFiles
 
-TaskEffect = Prepare | CancelPrepare | Start | Wait | WatchHealth | Stop | Remove
+TaskEffect = (
+    Prepare | CancelPrepare | FindOutsideWriters | Start | Wait | WatchHealth | Stop | Remove
+)
 
 RouterEffect = ReadRouter | ChangeRouter | ForgetConnections | WatchPeers | WaitUntilQuiet
 

@@ -7,7 +7,7 @@ ignored.
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -238,6 +238,15 @@ class TaskStarted:
 
 
 @dataclass(frozen=True, slots=True)
+class OutsideWritersFound:
+    """The result of FindOutsideWriters. `error` is set if the runtime couldn't look."""
+
+    task_id: str
+    container_by_volume: Mapping[str, str]
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class StartFailed:
     task_id: str
     error: str
@@ -385,6 +394,7 @@ class StepEnded:
 TaskEvent = (
     Prepared
     | PrepareFailed
+    | OutsideWritersFound
     | TaskStarted
     | StartFailed
     | Exited

@@ -18,6 +18,10 @@ class Retries:
         self._times[operation] = now + pause
         return failures + 1
 
+    def pause_briefly(self, operation: str, now: float) -> None:
+        """Schedule a retry without counting a failure."""
+        self._times[operation] = now + self._pause_min_s
+
     def note_success(self, operation: str) -> None:
         self._failures.pop(operation, None)
         self._times.pop(operation, None)

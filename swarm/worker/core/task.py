@@ -27,9 +27,11 @@ from swarm import api
 from swarm.model import defaults
 from swarm.model.containers import is_container
 from swarm.model.limits import GRACE_NS_MAX
+from swarm.model.messages import copy_with
 from swarm.model.networks import predefined_network_of
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.network.facts import strip_prefix
+from swarm.worker.core.outside_writers import exclusive_data, why_waiting
 from swarm.worker.core.retries import Retries
 from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
@@ -75,6 +77,7 @@ class Phase(Enum):
     PREPARING = "preparing"
     CREATED = "created"
     START_QUEUED = "start queued"
+    START_CHECKING = "start checking"  # The runtime looks for other writers of the task's data.
     START_SAVING = "start saving"
     STARTING = "starting"
     UP = "up"
@@ -92,6 +95,7 @@ _LIMIT_BY_PHASE: dict[Phase, task_messages.LimitName] = {
     Phase.PREPARE_SAVING: "prepare",
     Phase.PREPARING: "prepare",
     Phase.START_QUEUED: "start",
+    Phase.START_CHECKING: "start",
     Phase.START_SAVING: "start",
     Phase.STARTING: "start",
     Phase.REMOVE_QUEUED: "remove",
@@ -236,7 +240,7 @@ class TaskStateMachine:
             case task_messages.Connected(networks=networks):
                 self._networks = networks
             case task_messages.Admitted():
-                self._on_admitted(now_ns)
+                self._on_admitted(now, now_ns)
             case task_messages.TaskSaved():
                 self._on_saved(now_ns)
             case task_messages.Due():
@@ -245,6 +249,8 @@ class TaskStateMachine:
                 self._on_prepared(data, now_ns)
             case events.PrepareFailed():
                 self._prepare_failed(event, now_ns)
+            case events.OutsideWritersFound():
+                self._start_or_wait(why_waiting(event), now, now_ns)
             case events.TaskStarted(started=started):
                 self._task_started(started)
             case events.StartFailed():
@@ -340,18 +346,34 @@ class TaskStateMachine:
             error = "task: its container was removed from this node"
             self._set_state(api.TASK_STATE_FAILED, self.status.message, now_ns, Failure(error))
 
-    def _on_admitted(self, now_ns: int) -> None:
+    def _on_admitted(self, now: float, now_ns: int) -> None:
         if self.phase is Phase.PREPARE_QUEUED:
             self.phase = Phase.PREPARE_SAVING
             self._set_state(api.TASK_STATE_PREPARING, "preparing", now_ns)
             self._out.append(task_messages.SaveTask(wait=True))
         elif self.phase is Phase.START_QUEUED:
-            self.phase = Phase.START_SAVING
-            self._set_state(api.TASK_STATE_STARTING, "starting", now_ns)
-            self._out.append(task_messages.SaveTask(wait=True))
+            self.phase = Phase.START_CHECKING
+            if not self._runs_already and (names := exclusive_data(self.status, self.spec)):
+                self._out.append(effects.FindOutsideWriters(self.id, names))
+            else:
+                self._start_or_wait("", now, now_ns)
         elif self.phase is Phase.REMOVE_QUEUED:
             self.phase = Phase.REMOVING
             self._out.append(effects.Remove(self.id))
+
+    def _start_or_wait(self, obstacle: str, now: float, now_ns: int) -> None:
+        if self.phase is not Phase.START_CHECKING:
+            return
+        if not obstacle:
+            self.phase = Phase.START_SAVING
+            self._set_state(api.TASK_STATE_STARTING, "starting", now_ns)
+            self._out.append(task_messages.SaveTask(wait=True))
+            return
+        self._finish_step(Phase.CREATED)
+        self._retries.pause_briefly("start", now)
+        if obstacle != self.status.err:
+            at_ns = self.status.timestamp_ns + 1
+            self._put_status(copy_with(self.status, err=obstacle, timestamp_ns=at_ns))
 
     def _on_saved(self, now_ns: int) -> None:
         if self._is_ending or self.phase not in (Phase.PREPARE_SAVING, Phase.START_SAVING):

@@ -41,3 +41,23 @@ def test_a_database_keeps_its_rows_on_an_engine(clusters: Clusters, tmp_path: Pa
     cluster.do("local", "start", "--all")
     assert cluster.rows_of("db") == 5
     loses_its_volume_when_it_is_removed(cluster)
+
+
+def test_task_waits_for_a_container_outside_the_cluster(clusters: Clusters, dockerd: Path) -> None:
+    def docker(*words: str) -> str:
+        return subprocess.check_output(["docker", "-H", f"unix://{dockerd}", *words], text=True)
+
+    cluster = clusters.up(1, 0, "docker")
+    create(cluster, "db", "--mount", "src=orders,dst=/v")
+    image = docker("ps", "--filter", "volume=orders", "--format", "{{.Image}}").strip()
+    cluster.do("service", "scale", "db=0")
+    docker("run", "-d", "--name", "old-db", "--network", "none", "-v", "orders:/v", image)
+    try:
+        cluster.do("service", "scale", "--detach", "db=1")
+        reason = "container old-db writes to volume orders"
+        until(lambda: reason in cluster.run("service", "ps", "db").stderr)
+        until(lambda: reason in cluster.do("explain", "service", "db"))
+        until(lambda: reason in cluster.do("explain", "cluster"))
+    finally:
+        docker("rm", "-f", "old-db")
+    until(lambda: "1 of 1 tasks run" in cluster.do("explain", "service", "db"))

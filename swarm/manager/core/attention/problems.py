@@ -336,11 +336,13 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     starting = [replica.task for replica in replicas if _is_late(spec, replica, now_ns)]
     if not starting:
         return None
-    task = min(starting, key=lambda task: task.meta.created_at_ns)
+    task = min(starting, key=lambda task: (not task.status.err, task.meta.created_at_ns))
     text = (
         f"{_count_tasks(starting)} not running yet. {_name_task(view, task)} is "
         f"{TASK_STATE.name_of(task.status.state)} on {view.node_name(task.node_id)}"
     )
+    if task.status.err:
+        text += f", and waits: {ellipsis(task.status.err, _ERROR_WIDTH_MAX)}"
     since_ns = max(task.meta.created_at_ns, task.start_after_ns)
     return _warning(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
 

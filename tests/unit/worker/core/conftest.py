@@ -63,6 +63,7 @@ class World:
         # The node's volumes by name. A task's volume has the same name as the task.
         self.volumes: dict[str, api.NodeVolume] = {}
         self.declares_volume = False
+        self.outside_writer_by_volume: dict[str, str] = {}
         self.manager = ManagerSide()
         self.manager_up = True
         self.health: dict[str, HealthStatus] = {}
@@ -192,7 +193,10 @@ class World:
             return events.Prepared(task_id)
         volume = api.NodeVolume(name=task_id, service_id=f"svc-{task_id}", slot=effect.run.slot)
         self.volumes[task_id] = volume
-        return events.Prepared(task_id, [volume])
+        return events.Prepared(task_id, [volume], [volume.name])
+
+    def _do_FindOutsideWriters(self, effect: effects.FindOutsideWriters) -> events.Event:
+        return events.OutsideWritersFound(effect.task_id, dict(self.outside_writer_by_volume))
 
     def _do_ListVolumes(self, effect: effects.ListVolumes) -> events.Event:
         for name in effect.remove:
