@@ -368,6 +368,7 @@ class Process:
             bundle=lambda: self._bundle,
             fetch_image=images.fetch_image,
             deliver=self._deliver_event,
+            state=Path(self._config.state_dir).parent,
         )
         return Steps(dependencies)
 

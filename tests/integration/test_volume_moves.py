@@ -343,3 +343,34 @@ async def test_rsync_of_a_peer_reaches_only_the_staging_folders(nodes: StepNodes
     staging = (await node.folders.make_staging(TRANSFER, DATA))["data"]
     assert not staging.is_symlink()
     assert not list((tmp_path / "node").rglob("planted"))
+
+
+@pytest.mark.parametrize("is_folder", [False, True])
+async def test_local_copy_is_exact(node: StepNode, tmp_path: Path, is_folder: bool) -> None:
+    if is_folder:
+        source, original = str(tmp_path / "link"), tmp_path / "folder"
+        original.mkdir()
+        (tmp_path / "link").symlink_to(original)
+    else:
+        source, original = "data", await node.create_volume("data")
+    with odd_files(original) as change:
+        assert await node.run([source, "new"], copy={}) == ""
+        change()
+        before = describe_tree(original)
+        assert await node.run([source, "new"], copy={"is_last": True}) == ""
+        assert await node.run(["new"], install={}) == ""
+        assert describe_tree(await node.folder_of("new")) == describe_tree(original) == before
+    assert "has a volume new already" in await node.run([source, "new"], "again", copy={})
+
+
+async def test_local_copy_refuses_unsafe_folders(node: StepNode, tmp_path: Path) -> None:
+    async def copy(folder: Path) -> str:
+        return await node.run([str(folder), "new"], copy={})
+
+    (tmp_path / "root").symlink_to("/")
+    node.backups.mkdir(parents=True)
+    for folder in (tmp_path / "root", tmp_path, node.backups):
+        assert "has files of" in await copy(folder)
+    for folder in (tmp_path / "missing", Path("/proc"), Path("/etc/passwd")):
+        assert "is not a folder on the node's own disk" in await copy(folder)
+    assert "Copy that volume by its name" in await copy(await node.create_volume("data"))

@@ -178,6 +178,7 @@ swarmctl network prune --force
 
 # Create a volume. It is placed on the node whose task first mounts it
 swarmctl volume create --label team=shop uploads
+swarmctl volume create --from n1:/srv/uploads shop_uploads
 # List the volumes, and the nodes that have them
 swarmctl volume ls
 # Show in which folder a volume keeps its data

@@ -35,7 +35,12 @@ def require_consent(warning: str, flag: str) -> None:
     """Ask before data is lost or given up. Raise CliError unless a user at a terminal agrees."""
     if not sys.stdin.isatty():
         raise CliError(f"{warning}\nTo continue, add {flag}.")
-    if not _confirm(warning):
+    ask_at_terminal(warning)
+
+
+def ask_at_terminal(warning: str) -> None:
+    """Raise CliError if a user at a terminal doesn't agree. A script isn't asked."""
+    if sys.stdin.isatty() and not _confirm(warning):
         raise CliError("Nothing was changed.")
 
 

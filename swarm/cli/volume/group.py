@@ -68,7 +68,9 @@ volume = DockerGroup(
 @volume.command(
     "create",
     help="Create a volume",
-    epilog="The volume takes up no node until a task first mounts it.",
+    epilog="An empty volume takes up no node until a task first mounts it. With --from, the copy "
+    "is made on the node that has the data. Services that write to the original are left scaled "
+    "to 0, so that you can give them the copy.",
     unsupported=(
         "--availability", "--group", "--limit-bytes", "--required-bytes", "--scope", "--secret",
         "--sharing", "--topology-preferred", "--topology-required", "--type",
@@ -77,13 +79,31 @@ volume = DockerGroup(
 @click.option(
     "--driver", "-d", type=flags.STRING, default="local", help="Specify volume driver name"
 )
+@click.option(
+    "--from", "source", type=flags.STRING, help="Copy the data of [NODE:]VOLUME or NODE:/FOLDER"
+)
 @flags.list_option("--label", help="Set metadata for a volume")
 @flags.list_option("--opt", "-o", type=flags.metavar("map"), help="Set driver specific options")
 @click.argument("name", metavar="VOLUME", required=False)
 @click.pass_obj
 def create(
-    session: Session, name: str | None, driver: str, label: Sequence[str], opt: Sequence[str]
+    session: Session,
+    name: str | None,
+    driver: str,
+    source: str | None,
+    label: Sequence[str],
+    opt: Sequence[str],
 ) -> None:
+    if source is not None:
+        from swarm.cli.volume.create_from import create_from
+
+        if not (source and name):
+            raise CliError("--from needs a source, and a name for the new volume", EXIT_USAGE)
+        if driver != "local" or label or opt:
+            raise CliError("--from can't be used with --driver, --label or --opt", EXIT_USAGE)
+        create_from(session.client, source, name)
+        click.echo(name)
+        return
     wanted = api.Volume(name=name or "", driver=driver, labels=to_map(label), options=to_map(opt))
     made = create_volume(session.client, wanted)
     has_labels = wanted.labels.items() <= made.labels.items()

@@ -202,7 +202,7 @@ class Sandbox:
 
 def check_root() -> None:
     if os.geteuid() != 0:
-        raise StepFailed("swarmd must run as root to back up, restore or move volumes.")
+        raise StepFailed("swarmd must run as root to back up, restore, move or copy volumes.")
 
 
 def disk_full(folder: Path) -> StepFailed:

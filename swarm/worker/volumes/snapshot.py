@@ -31,7 +31,9 @@ class Snapshot(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class _Copy:
+class FolderCopy:
+    """Makes `folder` a copy of `volume`. The folder `work` remembers what a pass has seen."""
+
     name: str
     volume: Path
     folder: Path
@@ -63,7 +65,7 @@ async def take_snapshot(
     """
     await asyncio.to_thread(into.mkdir, mode=0o700)
     copies = [
-        _Copy(name, volume, into / "copies" / name, into / "work" / name)
+        FolderCopy(name, volume, into / "copies" / name, into / "work" / name)
         for name, volume in folder_by_volume.items()
     ]
     for copy in copies:
@@ -90,7 +92,7 @@ async def take_snapshot(
     return Snapshot(folders, taken_at_ns, int(pause.seconds * 1e9))
 
 
-async def _make_last_passes(copies: list[_Copy]) -> StepFailed | None:
+async def _make_last_passes(copies: list[FolderCopy]) -> StepFailed | None:
     passes = [asyncio.create_task(copy.make_pass(is_last=True)) for copy in copies]
     try:
         await asyncio.gather(*passes)

@@ -41,6 +41,8 @@ class StepDependencies:
     # This gets an image, given its reference and its registry credentials.
     fetch_image: Callable[[str, str], Awaitable[None]]
     deliver: Callable[[events.Event], None]
+    # This folder has all of swarmd's state, including its keys.
+    state: Path
 
 
 class Steps:
@@ -140,6 +142,8 @@ class Steps:
                     await self._node.fetch_image(image, registry_auth)
             case "send":
                 await rsync.send(step, self.folders, self._node.bundle(), progress)
+            case "copy":
+                await self._copy(step, progress)
             case "install":
                 await self.folders.install(step)
             case "retire":
@@ -160,6 +164,12 @@ class Steps:
             return await back_up(
                 step.back_up, restic, volumes, work, node.runtime, node.hostname, progress
             )
+
+    async def _copy(self, step: api.VolumeStep, progress: ReportProgress) -> None:
+        from swarm.worker.volumes.local_copy import copy_data
+
+        progress("copying", 0, 0)
+        await copy_data(step, self.folders, self._node.runtime.volumes, self._node.state)
 
     async def _download(self, step: api.VolumeStep, progress: ReportProgress) -> None:
         from swarm.worker.volumes.backup import download

@@ -2,6 +2,7 @@
 
 import io
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -187,3 +188,37 @@ def test_terminal_redraws_a_copy_with_a_bar():
     assert out.getvalue().endswith(
         "\x1b[1A\r\x1b[2Kpass 1, 500B of 1kB\n\r\x1b[2K[==========>          ]\n"
     )
+
+
+COPY = ("volume", "create", "--from", "data", "new")
+
+
+def copy_view(**fields) -> api.TransferView:
+    return view_of(api.TRANSFER_KIND_COPY, volumes=["data", "new"], services=["db"], **fields)
+
+
+def test_copy_in_a_script_names_the_stopped_services(script, manager, swarmctl):
+    script.listings = [[copy_view(phase=api.TRANSFER_PHASE_STOPPING)], [copy_view(ended_at_ns=1)]]
+    shown = swarmctl(*COPY)
+    assert (shown.code, shown.out) == (0, "new\n")
+    assert "Scaled db to 0" in shown.err
+
+
+def test_copy_at_a_terminal_asks_before_it_starts(script, manager, swarmctl, monkeypatch):
+    terminal = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True))
+    monkeypatch.setattr("swarm.cli.framework.pruning.sys", terminal)
+    monkeypatch.setattr("click.confirm", lambda *_, **__: False)
+    script.listings = [[copy_view()]]
+    assert "This stops db" in swarmctl(*COPY).err
+    assert [request.dry_run for request in script.created] == [True]
+
+
+def test_interrupt_cancels_a_copy(script, manager, swarmctl, monkeypatch):
+    def interrupt(*_arguments):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("swarm.cli.volume.create_from.show_transfer", interrupt)
+    script.listings = [[copy_view()], [copy_view(ended_at_ns=1, cancelled=True)]]
+    shown = swarmctl(*COPY)
+    assert (shown.code, shown.err) == (1, "The copy of data to new was cancelled.\n")
+    assert script.cancelled == ["t1"]
