@@ -46,12 +46,15 @@ def write_debian_image(archive: Path, reference: str) -> None:
     _write_image(archive, reference, files, scripts, {"Env": [f"PATH={_PATH}"]})
 
 
-def write_postgres_image(archive: Path, reference: str) -> None:
-    """Write an image that needs POSTGRES_USER and POSTGRES_PASSWORD_FILE."""
+def write_postgres_image(archive: Path, reference: str, *programs: str) -> None:
+    """Write an image that needs POSTGRES_USER and POSTGRES_PASSWORD_FILE.
+
+    `programs` are further programs of PostgreSQL, such as psql.
+    """
     require("postgresql")
     home = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent.parent
     files = [
-        *(home / "bin" / name for name in ("postgres", "initdb", "pg_isready")),
+        *(home / "bin" / name for name in ("postgres", "initdb", "pg_isready", *programs)),
         *(home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")),
         *(path for path in Path("/usr/share/postgresql", home.name).rglob("*")),
     ]

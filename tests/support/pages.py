@@ -26,6 +26,8 @@ DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
 # This page needs a certificate authority, so e2e/test_https.py runs it.
 HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
+# This page needs a Docker Swarm with data, so extended/docker/test_moving_over.py runs it.
+MOVING_PAGE = DOCS / "how-to" / "from-docker-swarm.md"
 # This limit only catches hangs. A block with several rolling updates is slow on a busy machine.
 BLOCK_TIMEOUT_S = 240.0
 _FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)

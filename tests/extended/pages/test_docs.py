@@ -4,10 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.pages import HTTPS_PAGE, PAGES, blocks_of, run_page
+from tests.support.pages import HTTPS_PAGE, MOVING_PAGE, PAGES, blocks_of, run_page
 
 OTHER_PAGES = [
-    page for page in PAGES if page != HTTPS_PAGE and any(block.is_run for block in blocks_of(page))
+    page
+    for page in PAGES
+    if page not in (HTTPS_PAGE, MOVING_PAGE) and any(block.is_run for block in blocks_of(page))
 ]
 
 

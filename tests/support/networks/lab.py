@@ -255,7 +255,7 @@ def start_lab(
     The outside machine runs the test server, and a DNS server that knows `OUTSIDE_NAME`.
     """
     names = [f"n{number + 1}" for number in range(managers + workers)]
-    with _start_machines([*names, "outside"]) as (*nodes, outside):
+    with use_machines(Machines([*names, "outside"])) as (*nodes, outside):
         start_name_server(outside, nodes)
         outside.spawn("server", f"env TASK_ID=outside {sys.executable} {SERVER}")
         for node in nodes:
@@ -271,7 +271,7 @@ def start_lab(
 @contextmanager
 def start_local_lab() -> Generator[Lab]:
     """Yield the five nodes of `swarmctl local up`. Their machine is also the outside client."""
-    with _start_machines(["laptop"]) as (laptop,):
+    with use_machines(Machines(["laptop"])) as (laptop,):
         laptop.shell(f"{_SWARMCTL} local up --dir {STATE}/local --runtime oci")
         rows = json.loads(laptop.path(f"{STATE}/local/cluster.json").read_text())["nodes"]
         nodes = [Node(laptop.process, row["name"], row["host"], laptop.machine) for row in rows]
@@ -301,8 +301,8 @@ def write_image(archive: Path) -> None:
 
 
 @contextmanager
-def _start_machines(names: Sequence[str]) -> Generator[list[Node]]:
-    made = Machines(names)
+def use_machines(made: Machines) -> Generator[list[Node]]:
+    """Yield the machines as nodes, and remove them afterwards. A failure shows their logs."""
     machines = [Node.on_machine(machine) for machine in made.all.values()]
     try:
         yield machines
