@@ -114,7 +114,7 @@ class Collection(_Calls, Generic[Item]):
     def list(self, *, deadline_s: float | None = None) -> Sequence[Item]:
         return getattr(self._call(f"List{self._kind}s", deadline_s), f"{self._field}s")
 
-    def remove(self, reference: str) -> None:
+    def remove(self, reference: str) -> Sequence[str] | None:
         self._call(f"Remove{self._kind}", reference=reference)
 
     def _call(self, method: str, deadline_s: float | None = None, /, **fields: object) -> Any:
@@ -161,9 +161,12 @@ class Services(Collection[api.ServiceView]):
         """Start a run of a scheduled job, without waiting. `replace` stops one that still works."""
         return self._call("RunService", reference=reference, replace=replace).service
 
-    def remove(self, reference: str, *, check_index: int | None = None) -> None:
-        """Remove a service, unless its spec changed after the store version `check_index`."""
-        self._call("RemoveService", reference=reference, check_index=check_index)
+    def remove(self, reference: str, *, check_index: int | None = None) -> Sequence[str]:
+        """Remove a service, unless its spec changed after the store version `check_index`.
+
+        Return the warnings about the data that it leaves.
+        """
+        return self._call("RemoveService", reference=reference, check_index=check_index).warnings
 
     def promote(self, reference: str) -> None:
         """Let an update continue beyond its canary, without waiting for its tasks."""
@@ -372,9 +375,9 @@ class Stacks(_Calls):
         request = api.EndCanariesRequest(stack=name)
         return self._connection.call(lambda s: s.control.EndCanaries, request)
 
-    def remove(self, name: str) -> Sequence[api.StackChange]:
+    def remove(self, name: str) -> api.RemoveStackResponse:
         request = api.RemoveStackRequest(name=name)
-        return self._connection.call(lambda s: s.control.RemoveStack, request).changes
+        return self._connection.call(lambda s: s.control.RemoveStack, request)
 
 
 class Images(_Calls):

@@ -264,6 +264,8 @@ IMAGE_CONFIG_BYTES_MAX = 4 << 20
 IMAGE_LAYERS_MAX = 500
 # Each VOLUME of an image creates a volume, and may copy the image's files into it.
 IMAGE_VOLUMES_MAX = 100
+# A longer path of an anonymous volume isn't reported, so that a task's status stays small.
+VOLUME_TARGET_MAX = 200
 IMAGES_PER_ARCHIVE_MAX = 1_000
 # The leader compares each name that a load or a build gives with the images of all services.
 IMAGE_NAMES_MAX = 1_000
@@ -347,6 +349,7 @@ FROM_USER = FieldLimits(
         # These digests are stored with an image.
         "build_digests": 128,
         "TokenRequest.description": 100,
+        "ChooseVolumesRequest.service": 1 << 10,
         "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
         # These are stored, or quoted by errors.
         **{f"CreateBackupTargetRequest.{name}": 1 << 10 for name in ("location", "password")},

@@ -16,6 +16,8 @@ _NOT_ON_DISK = re.compile(
 )
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
+# A prefix of an anonymous volume's name must have at least this many characters.
+PREFIX_MIN = 6
 # A mount's `tmpfs_options` go to the kernel, so only these are allowed.
 _TMPFS_OPTION = re.compile(r"(no)?exec|[ug]id=(0|[1-9][0-9]{0,9})")
 # The kernel's user and group ids have 32 bits, and the largest value means "none".
@@ -40,6 +42,36 @@ def is_local_volume(mount: api.Mount) -> bool:
 def is_anonymous_name(name: str) -> bool:
     """Return True if the name was generated for a volume that the user didn't name."""
     return bool(_ANONYMOUS_NAME.fullmatch(name))
+
+
+def is_anonymous_mount(mount: api.Mount) -> bool:
+    """Return True for a volume without a name. With a driver or options, its data is elsewhere."""
+    is_special = mount.source or mount.volume_driver or mount.volume_options
+    return mount.type == api.MOUNT_TYPE_VOLUME and not is_special
+
+
+def anonymous_name(service_id: str, replica: str, target: str) -> str:
+    """Return the name of the anonymous volume that a replica creates at a path."""
+    import hashlib  # This loads OpenSSL, which most commands don't need.
+
+    return hashlib.sha256("\0".join((service_id, replica, clean_path(target))).encode()).hexdigest()
+
+
+def belongs_at(volume: api.VolumeRecord | api.TaskVolume, slot: int, target: str) -> bool:
+    """Return True if an anonymous volume has this path. For one of 0.2.0, only its name tells."""
+    if volume.target:
+        return volume.target == clean_path(target)
+    return volume.name == anonymous_name(volume.service_id, str(slot), target)
+
+
+def clean_path(target: str) -> str:
+    """Return the absolute, normalized form of a path in a container."""
+    return posixpath.normpath("/" + target.lstrip("/"))
+
+
+def is_inside(path: str, folder: str) -> bool:
+    """Return True if a normalized path is the folder or lies below it."""
+    return f"{path}/".startswith(f"{folder.rstrip('/')}/")
 
 
 def is_folder(name: str) -> bool:

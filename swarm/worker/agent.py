@@ -11,9 +11,8 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -42,8 +41,6 @@ from swarm.worker.volumes.steps import Steps
 log = logging.getLogger(__name__)
 
 FLUSH_TIMEOUT_S = 0.5
-# Wait at most this long for a volume to be deleted, so that listing the others isn't held up.
-VOLUME_REMOVAL_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,8 +186,8 @@ class Agent:
                 self._spawn("save", "", self._save_rows(effect))
             case effects.ListRuntime():
                 self._spawn("list", "", self._list_tasks())
-            case effects.ListVolumes(remove):
-                self._spawn("volumes", "", self._list_volumes(remove))
+            case effects.ListVolumes():
+                self._spawn("volumes", "", self._list_volumes())
             case effects.Connect(session, address):
                 self._streams.connect(session, address)
             case effects.Send(session, message):
@@ -278,16 +275,9 @@ class Agent:
         else:
             self.deliver(events.RuntimeListed(found))
 
-    async def _list_volumes(self, remove: Sequence[str]) -> None:
-        volumes = self._runtime.volumes
+    async def _list_volumes(self) -> None:
         try:
-            for name in remove:
-                # A volume that is in use is skipped, and a slow deletion continues in the
-                # background.
-                with suppress(RuntimeRefused, TimeoutError):
-                    async with asyncio.timeout(VOLUME_REMOVAL_S):
-                        await volumes.remove(name)
-            found = await volumes.on_disk()
+            found = await self._runtime.volumes.on_disk()
         except Exception as error:
             self.deliver(events.VolumesListFailed(error_text(error)))
         else:
@@ -305,8 +295,8 @@ class Agent:
                 run = self._docker_socket.provide_socket(run)
             async with self._preparing:
                 with CONTAINER_ACTIONS["create"].measure():
-                    names = await self._runtime.prepare(run)
-            volumes = await self._runtime.volumes.on_disk(names) if names else ()
+                    targets = await self._runtime.prepare(run)
+            volumes = await self._runtime.volumes.on_disk(targets) if targets else ()
             data = writable_volumes(run, volumes)
             data += await asyncio.to_thread(local_folders, folders) if folders else ()
         except Exception as error:
@@ -316,7 +306,7 @@ class Agent:
             cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
             self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
-            self.deliver(events.Prepared(run.task_id, volumes, data))
+            self.deliver(events.Prepared(run.task_id, volumes, data, targets))
 
     async def _repair_image(self, run: TaskRun, error: RuntimeRefused) -> bool:
         """Evict the task's image if it is damaged, and return True if a retry may succeed."""

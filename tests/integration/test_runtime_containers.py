@@ -247,9 +247,9 @@ async def test_an_anonymous_volume_stays_with_its_slot(
 
     async def ran(task_id: str, script: str, slot: int | None) -> list[bytes]:
         run = sh(task_id, script, slot=slot).with_image(DATABASE)
-        names = await runtime.prepare(run)
+        names = [*await runtime.prepare(run)]
         assert len(names) == (slot is not None)
-        assert await runtime.prepare(run) == names
+        assert [*await runtime.prepare(run)] == names
         if slot is not None:
             wanted = api.NodeVolume(name=names[0], service_id="s1", slot=slot)
             assert await runtime.volumes.on_disk(names) == [wanted]
@@ -590,7 +590,7 @@ async def test_volume_is_in_use_while_a_task_has_its_subpath(runtime: Runtime):
     await run_script(runtime, "mkdir /v/a; touch /v/a/mine /v/key", mounts=part_of(name))
     await runtime.remove((await runtime.list())[0].task_id)
     run = sh("part", "find /dev /v -name key -o -name mine", mounts=part_of(name, "a"))
-    assert await runtime.prepare(run) == await runtime.prepare(run) == [name]
+    assert [*await runtime.prepare(run)] == [*await runtime.prepare(run)] == [name]
     with pytest.raises(RuntimeRefused, match="in use"):
         await runtime.volumes.remove(name)
 

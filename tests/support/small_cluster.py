@@ -269,14 +269,17 @@ class SmallCluster:
     ) -> None:
         """Report a task's state, with the data that `unnamed_data` and its volumes give it."""
         status = api.TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
-        status.data.extend(volume.name for volume in task.volumes if volume.writable)
-        status.data.extend(self.unnamed_data.get(task.service_name, ()))
+        self._add_data(task, status)
         status.never_started = state == api.TASK_STATE_REJECTED
         if health:
             status.container.health = health
         change = api.TaskStatusChange(task_id=task.id, status=status)
         applied = self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
         self.commit(self.handle(applied.changes))
+
+    def _add_data(self, task: api.Task, status: api.TaskStatus) -> None:
+        status.data.extend(volume.name for volume in task.volumes if volume.writable)
+        status.data.extend(self.unnamed_data.get(task.service_name, ()))
 
     def prepare(self) -> None:
         """Let the workers prepare the tasks that must not start yet."""

@@ -576,7 +576,7 @@ class Assignments(_message.Message):
 
     @_builtins.property
     def removed_service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Ids of removed services. Their anonymous volumes are deleted once no container uses them."""
+        """With this, 0.2.0 had the anonymous volumes of removed services deleted. Agents now ignore it."""
 
     @_builtins.property
     def volume_steps(self) -> _transfer_pb2.VolumeSteps:

@@ -235,6 +235,7 @@ class VolumeWriter(_message.Message):
     SLOT_FIELD_NUMBER: _builtins.int
     ONLY_TASK_ID_FIELD_NUMBER: _builtins.int
     MAY_LEAVE_AFTER_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
     service_name: _builtins.str
     slot: _builtins.int
     """The slot is 0 in a global service."""
@@ -244,6 +245,8 @@ class VolumeWriter(_message.Message):
     """
     may_leave_after: _builtins.str
     """The id of a ServiceRevision. A user has agreed that the change after it may hide this data."""
+    target: _builtins.str
+    """The path at which the replica has last mounted a named volume."""
     def __init__(
         self,
         *,
@@ -251,10 +254,11 @@ class VolumeWriter(_message.Message):
         slot: _builtins.int = ...,
         only_task_id: _builtins.str = ...,
         may_leave_after: _builtins.str = ...,
+        target: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["may_leave_after", b"may_leave_after", "only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["may_leave_after", b"may_leave_after", "only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -279,6 +283,8 @@ class VolumeRecord(_message.Message):
     ABANDONED_FIELD_NUMBER: _builtins.int
     CREATED_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     IS_TEMPORARY_FIELD_NUMBER: _builtins.int
@@ -304,6 +310,8 @@ class VolumeRecord(_message.Message):
     """The service and slot that have created an anonymous volume. If that service is removed, the
     volume belongs to the next service of the same name (decision 79).
     """
+    service_name: _builtins.str
+    stack: _builtins.str
     slot: _builtins.int
     target: _builtins.str
     """The path at which an anonymous volume is mounted. Agents of 0.2.0 didn't report it."""
@@ -340,6 +348,8 @@ class VolumeRecord(_message.Message):
         abandoned: _builtins.bool = ...,
         created: _builtins.bool = ...,
         service_id: _builtins.str = ...,
+        service_name: _builtins.str = ...,
+        stack: _builtins.str = ...,
         slot: _builtins.int = ...,
         target: _builtins.str = ...,
         is_temporary: _builtins.bool = ...,
@@ -350,7 +360,7 @@ class VolumeRecord(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "expiry", b"expiry", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "slot", b"slot", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stack", b"stack", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -364,6 +374,7 @@ class VolumeExpiry(_message.Message):
     PHASE_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     at_ns: _builtins.int
+    """With 0, the volume stays until a user removes it."""
     phase: Global___ExpiryPhase.ValueType
     incarnation: _builtins.int
     """The expiry counts only in this incarnation of the cluster. A restored cluster doesn't know

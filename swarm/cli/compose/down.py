@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Sequence
 
 import click
@@ -17,15 +16,15 @@ from swarm.cli.framework.flags import docker_bool_option, ignored_option
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import wait_for_removal
 from swarm.client.operations.service_states import read_states
-from swarm.client.operations.volumes import list_volumes, remove_volumes
+from swarm.client.operations.volumes import (
+    is_anonymous_volume_of,
+    list_volumes,
+    remove_once_free,
+    shown_name,
+)
 from swarm.compose.stack import Stack
 from swarm.model.modes import is_per_node
 from swarm.model.stacks import stack_of
-
-# How many seconds to keep trying to remove a volume. A volume stays in use until its container is
-# deleted.
-_CONTAINERS_GONE_S = 10.0
-_POLL_S = 0.2
 
 
 @docker_command("down", help="Stop and remove services, networks, secrets and configs")
@@ -65,15 +64,15 @@ def down(
         stop_services(client, states, timeout)
         end_tasks(client, [state for state in states if is_per_node(state.view.spec)], timeout)
     if services or kept:
-        remove_services(client, found)
+        remove_services(client, found, keeps_data=not volumes)
     else:
-        remove_stack(options.session, name)
+        remove_stack(options.session, name, keeps_data=not volumes)
     for view in kept:
         click.echo(f"Keeping service {view.service.name}, whose profile isn't active", err=True)
     wait_for_removal(client, [view.service.id for view in found])
     if volumes:
         mounted = _mount_sources(found) - _mount_sources(kept)
-        _remove_volumes_of(client, name, mounted if services or kept else None)
+        _remove_volumes_of(client, name, found, mounted if services or kept else None)
     if stack is not None:
         chosen = stack.only([f"{name}_{service}" for service in services]) if services else stack
         _remove_images(client, chosen, only_local=rmi == "local")
@@ -117,9 +116,12 @@ def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
             print_warnings([error.message])
 
 
-def _remove_volumes_of(client: Client, stack: str, names: Collection[str] | None) -> None:
-    """Remove the stack's volumes. If `names` is given, remove only the volumes that it lists.
+def _remove_volumes_of(
+    client: Client, stack: str, removed: Sequence[api.ServiceView], names: Collection[str] | None
+) -> None:
+    """Remove the stack's volumes.
 
+    If `names` is given, remove only these and the anonymous volumes of the removed services.
     Raise CliError if a volume is still in use.
     """
     copies: dict[str, list[api.Volume]] = {}
@@ -128,23 +130,15 @@ def _remove_volumes_of(client: Client, stack: str, names: Collection[str] | None
     for found in volumes:
         # The labels of a volume on an unreachable node are unknown.
         is_unlabelled = bool(found.status) and not found.labels and found.name in (names or ())
-        is_ours = stack_of(found.labels) == stack or (
+        is_ours = stack in (found.stack, stack_of(found.labels)) or (
             is_unlabelled and found.name.startswith(f"{stack}_")
         )
-        if is_ours and (names is None or found.name in names):
-            copies.setdefault(found.name, []).append(found)
-    try_each(copies, lambda name: _remove_once_free(client, copies[name]))
+        is_attached = any(is_anonymous_volume_of(found, one.service, one.spec) for one in removed)
+        if is_attached or (is_ours and (names is None or found.name in names)):
+            copies.setdefault(shown_name(found), []).append(found)
 
+    def remove(name: str) -> None:
+        click.echo(f"Removing volume {name}")
+        remove_once_free(client, copies[name])
 
-def _remove_once_free(client: Client, volumes: Sequence[api.Volume]) -> None:
-    """Remove volumes, retrying while their containers are still being removed."""
-    click.echo(f"Removing volume {volumes[0].name}")
-    deadline = time.monotonic() + _CONTAINERS_GONE_S
-    while True:
-        try:
-            remove_volumes(client, volumes)
-            return
-        except SwarmError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(_POLL_S)
+    try_each(copies, remove)

@@ -155,18 +155,19 @@ def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
         wait_for_removal(session.client, service_ids)
 
 
-def remove_stack(session: Session, name: str) -> list[str]:
+def remove_stack(session: Session, name: str, *, keeps_data: bool = True) -> list[str]:
     """Remove a stack, print what was removed, and return the IDs of its services.
 
     As in Docker, a missing stack isn't an error.
     """
     try:
-        changes = session.client.stacks.remove(name)
+        answer = session.client.stacks.remove(name)
     except NotFoundError:
         click.echo(f"Nothing found in stack: {name}", err=True)
         return []
-    print_changes(changes)
-    return [change.id for change in changes if change.table == api.TABLE_SERVICE]
+    print_changes(answer.changes)
+    print_warnings(answer.warnings if keeps_data else ())
+    return [change.id for change in answer.changes if change.table == api.TABLE_SERVICE]
 
 
 def _split_paths(files: Sequence[str]) -> list[str]:

@@ -14,7 +14,7 @@ from swarm import api
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
-from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option
+from swarm.cli.framework.flags import INT, STRING, docker_bool_option
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.containers import (
     kill_task,
@@ -26,6 +26,7 @@ from swarm.client.operations.containers import (
     stop_service,
 )
 from swarm.client.operations.service_states import ServiceState, in_start_order, read_states
+from swarm.client.operations.volumes import remove_anonymous_volumes
 from swarm.model.containers import Container
 from swarm.model.modes import is_per_node
 
@@ -70,29 +71,41 @@ def kill(options: ComposeOptions, services: tuple[str, ...], signal: str) -> Non
 @docker_command("rm", help="Remove stopped service containers")
 @docker_bool_option("--force", "-f", help="Don't ask to confirm removal")
 @docker_bool_option("--stop", "-s", help="Stop the containers, if required, before removing")
-@ignored_option(
-    "--volumes", "-v", help="Remove any anonymous volumes attached to containers (always on)"
-)
+@docker_bool_option("--volumes", "-v", help="Remove any anonymous volumes attached to containers")
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
-def rm(options: ComposeOptions, services: tuple[str, ...], force: bool, stop: bool) -> None:
+def rm(
+    options: ComposeOptions, services: tuple[str, ...], force: bool, stop: bool, volumes: bool
+) -> None:
     client = options.session.client
     states = read_states(client, options.find_services(services, one_offs=True))
     chosen = {state.name: state for state in states if stop or state.is_stopped}
+
+    def remove(name: str) -> None:
+        view = chosen[name].view
+        remove_services(client, [view], quiet=True, keeps_data=not volumes)
+        if volumes:
+            remove_anonymous_volumes(client, view.service, view.spec)
+
     if not chosen:
         click.echo("No stopped containers", err=True)
     elif force or click.confirm(f"Going to remove {', '.join(chosen)}. Are you sure?"):
         print_warnings(stop_services(client, list(chosen.values())))
-        act_on_each(chosen, lambda name: remove_if_exists(client, chosen[name].view.service.id))
+        act_on_each(chosen, remove)
 
 
 def remove_services(
-    client: Client, services: Sequence[api.ServiceView], *, quiet: bool = False
+    client: Client,
+    services: Sequence[api.ServiceView],
+    *,
+    quiet: bool = False,
+    keeps_data: bool = True,
 ) -> None:
     for view in services:
         if not quiet:
             click.echo(f"Removing service {view.service.name}")
-        remove_if_exists(client, view.service.id)
+        warnings = remove_if_exists(client, view.service.id)
+        print_warnings(warnings if keeps_data else ())
 
 
 def stop_services(

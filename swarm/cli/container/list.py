@@ -27,6 +27,7 @@ from swarm.client.operations.containers import (
 )
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames
+from swarm.client.operations.volumes import remove_anonymous_volumes
 from swarm.model.containers import ALIVE_STATES, Container
 from swarm.model.ports import format_ports
 from swarm.model.reference import display_image
@@ -135,12 +136,12 @@ def ps(
 @flags.docker_bool_option(
     "--force", "-f", help="Force the removal of a running container (uses SIGKILL)"
 )
-@flags.ignored_option(
-    "--volumes", "-v", help="Remove anonymous volumes associated with the container (always on)"
+@flags.docker_bool_option(
+    "--volumes", "-v", help="Remove anonymous volumes associated with the container"
 )
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
-def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
+def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool) -> None:
     def remove(reference: str) -> None:
         try:
             container = find_container(session.client, reference)
@@ -156,7 +157,11 @@ def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
             )
         if container.state in ("running", "dead"):
             print_warnings(stop_container(session.client, container, stop_options("SIGKILL", 0)))
-        remove_if_exists(session.client, container.service.id)
+        warnings = remove_if_exists(session.client, container.service.id)
+        if volumes:
+            remove_anonymous_volumes(session.client, container.service, container.spec)
+        else:
+            print_warnings(warnings)
 
     act_on_each(references, remove)
 

@@ -23,23 +23,29 @@ _choice_flags = flags.option_group(
 
 @docker_command(
     "abandon",
-    help="Let tasks start on another node with an empty volume",
+    help="Let tasks start without a volume's data",
     epilog="The data stays on its node. VOLUME can also be the path of a bind-mounted folder.",
 )
 @flags.list_option("--node", "nodes", type=flags.NODE, help="Abandon only the volume on this node")
+@click.option(
+    "--service", type=flags.STRING, help="Only let this service's next change leave the data behind"
+)
 @flags.docker_bool_option("--undo", help="Let tasks use the volume again")
 @_choice_flags
 @click.pass_obj
 def abandon(
     session: Session,
     nodes: Sequence[str],
+    service: str | None,
     undo: bool,
     force: bool,
     plan: bool,
     names: Sequence[str],
 ) -> int | None:
     action = api.VOLUME_ACTION_UNDO if undo else api.VOLUME_ACTION_ABANDON
-    request = api.ChooseVolumesRequest(names=names, nodes=nodes, action=action, force=force)
+    request = api.ChooseVolumesRequest(
+        names=names, nodes=nodes, action=action, force=force, service=service or ""
+    )
     return _send_choice(session.client, request, plan)
 
 
@@ -65,5 +71,9 @@ def _send_choice(client: Client, request: api.ChooseVolumesRequest, plan: bool) 
         return print_plan(client.cluster.plan([change]), None, can_check_index=False)
     request.force = request.force or ask_to_abandon(client, change, "--force")
     for one in client.volumes.choose(request):
-        click.echo(f"{'Abandoned' if one.abandoned else 'Tasks can use'} {one.description}.")
+        if request.service:
+            may = "may" if request.action == api.VOLUME_ACTION_ABANDON else "may not"
+            click.echo(f"The next change of {request.service} {may} leave {one.description}.")
+        else:
+            click.echo(f"{'Abandoned' if one.abandoned else 'Tasks can use'} {one.description}.")
     return None

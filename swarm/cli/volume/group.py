@@ -26,6 +26,8 @@ from swarm.client.operations.volumes import (
     prune_volumes,
     remove_kept,
     remove_volumes,
+    select_volumes,
+    shown_name,
 )
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.reasons import is_abandoned
@@ -149,9 +151,8 @@ def inspect(session: Session, names: tuple[str, ...], format: str | None, node: 
     known = [one for one in _list_volumes(session) if _is_on(one, node)]
     active = {one.name for one in known if not is_abandoned(one)}
     known = [one for one in known if not (is_abandoned(one) and one.name in active)]
-    found = [volume_to_json(one) for name in names for one in known if one.name == name]
-    there = {one.name for one in known}
-    errors = [_no_such(name) for name in names if name not in there]
+    found = [volume_to_json(one) for name in names for one in select_volumes(known, name)]
+    errors = [_no_such(name) for name in names if not select_volumes(known, name)]
     print_inspect(found, errors, format=format)
 
 
@@ -170,12 +171,10 @@ def rm(
     if kept:
         return _remove_kept(session, names, node, force=force, plan=plan)
     client = session.client
-    known = [
-        found for found in _list_volumes(session) if found.name in names and _is_on(found, node)
-    ]
+    known = [found for found in _list_volumes(session) if _is_on(found, node)]
 
     def find(name: str) -> list[api.Volume]:
-        named = [found for found in known if found.name == name]
+        named = select_volumes(known, name)
         if not (named or force):
             raise _no_such(name)
         return named
@@ -189,7 +188,8 @@ def rm(
 
     if plan:
         try_each(dict.fromkeys(names), lambda name: check_removable(client, find(name)))
-        return _print_removals([f"volume {_place_of(found)}" for found in known])
+        going = (found for name in dict.fromkeys(names) for found in find(name))
+        return _print_removals([f"volume {_place_of(found)}" for found in going])
     act_on_each(dict.fromkeys(names), remove)
     return None
 
@@ -253,7 +253,7 @@ def _is_on(found: api.Volume | api.KeptFolder, node: str | None) -> bool:
 
 
 def _place_of(found: api.Volume) -> str:
-    return f"{found.name} on {found.hostname}" if found.node_id else found.name
+    return f"{shown_name(found)} on {found.hostname}" if found.node_id else found.name
 
 
 def _format_list(volumes: Sequence[api.Volume]) -> str:
@@ -300,7 +300,7 @@ def _no_such(name: str) -> NotFoundError:
 def _to_row(found: api.Volume) -> dict[str, object]:
     return {
         "Driver": found.driver,
-        "Name": found.name,
+        "Name": shown_name(found),
         "Node": found.hostname,
         "LastBackup": _describe_last_backup(found.backup),
         "Status": found.status,

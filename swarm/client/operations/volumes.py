@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-import secrets
+import os
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from swarm import api
 from swarm.client import Client, InUseError, NotFoundError, SwarmError
+from swarm.client.operations.convergence import wait_for_removal
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.names import natural_key
+from swarm.model.containers import is_container
 from swarm.model.rejections import VOLUME_IN_USE
-from swarm.model.stacks import ANONYMOUS_LABEL
+from swarm.model.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
+from swarm.model.volumes import PREFIX_MIN, is_anonymous_name
 
 # The maximum number of unreachable nodes to list in a warning.
 _NAMED_MAX = 10
+# A node deletes a container shortly after it is removed from the cluster. No event reports this, so
+# we poll.
+_RELEASE_TIMEOUT_S, _RELEASE_POLL_S = 10.0, 0.2
 
 
 class Pruned(NamedTuple):
@@ -32,7 +39,7 @@ def create_volume(client: Client, wanted: api.Volume) -> api.Volume:
     As in Docker, if the volume already exists, return it.
     """
     if not wanted.name:
-        wanted.name = secrets.token_hex(32)
+        wanted.name = os.urandom(32).hex()
         wanted.labels[ANONYMOUS_LABEL] = ""
         return client.volumes.create(wanted)
     existing = [found for found in client.volumes.list().volumes if found.name == wanted.name]
@@ -51,9 +58,24 @@ def list_volumes(
     answer = client.volumes.list()
     volumes = sorted(
         filter(passes, answer.volumes),
-        key=lambda found: (natural_key(found.name), natural_key(found.hostname)),
+        key=lambda found: (natural_key(shown_name(found)), natural_key(found.hostname)),
     )
     return volumes, _warn_of_missing(answer)
+
+
+def shown_name(volume: api.Volume) -> str:
+    return volume.alias or volume.name
+
+
+def select_volumes(volumes: Sequence[api.Volume], reference: str) -> list[api.Volume]:
+    """Return the volumes with this name or alias, or else the anonymous one that begins so."""
+    exact = [one for one in volumes if reference in (one.name, shown_name(one))]
+    if exact or len(reference) < PREFIX_MIN:
+        return exact
+    found = [
+        one for one in volumes if is_anonymous_name(one.name) and one.name.startswith(reference)
+    ]
+    return found if len({one.name for one in found}) == 1 else []
 
 
 def list_kept(client: Client) -> tuple[list[api.KeptFolder], list[str]]:
@@ -100,6 +122,40 @@ def remove_volumes(
         raise InUseError(message) if VOLUME_IN_USE in message else SwarmError(message)
     if not keep_definition:
         _remove_definitions(client, volumes)
+
+
+def remove_once_free(client: Client, volumes: Sequence[api.Volume]) -> None:
+    """Remove volumes, retrying while their containers are still being removed."""
+    deadline = time.monotonic() + _RELEASE_TIMEOUT_S
+    while True:
+        try:
+            remove_volumes(client, volumes)
+            return
+        except InUseError:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(_RELEASE_POLL_S)
+
+
+def is_anonymous_volume_of(volume: api.Volume, service: api.Service, spec: api.ServiceSpec) -> bool:
+    """Return True if the volume is the service's, or was until the service was removed."""
+    # Docker's API gives a container's anonymous volumes random names in its spec.
+    mounts = (one for one in spec.task.container.mounts if ANONYMOUS_LABEL in one.volume_labels)
+    return (
+        volume.labels.get(SERVICE_LABEL) == service.id
+        or (volume.service_name == service.name and not is_container(spec))
+        or any(mount.source == volume.name for mount in mounts)
+    )
+
+
+def remove_anonymous_volumes(client: Client, service: api.Service, spec: api.ServiceSpec) -> None:
+    """Delete a removed service's anonymous volumes. As in Docker, skip those that others mount."""
+    own = [one for one in list_volumes(client)[0] if is_anonymous_volume_of(one, service, spec)]
+    if own:
+        wait_for_removal(client, [service.id])
+        specs = (view.spec.task.container for view in client.services.list())
+        mounted = {mount.source for other in specs for mount in other.mounts}
+        remove_once_free(client, [one for one in own if one.name not in mounted])
 
 
 def check_removable(client: Client, volumes: Sequence[api.Volume]) -> None:

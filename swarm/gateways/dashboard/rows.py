@@ -191,8 +191,8 @@ def volume_row(volume: api.Volume) -> Json:
     return {
         "id": f"{volume.name}@{volume.node_id}",
         "name": volume.name,
-        "shortName": short_volume_name(volume.name),
-        "stack": stack_of(volume.labels) or stack_of_name(volume.name),
+        "shortName": volume.alias or short_volume_name(volume.name),
+        "stack": volume.stack or stack_of(volume.labels) or stack_of_name(volume.name),
         "serviceId": volume.labels.get(SERVICE_LABEL, ""),
         "nodeId": volume.node_id,
         "hostname": volume.hostname,

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 
 from swarm import api
-from swarm.client import Client, InUseError, NotFoundError, SwarmError
+from swarm.client import Client, InUseError, NotFoundError
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.volumes import (
     create_volume,
@@ -20,7 +19,6 @@ from swarm.model.docker.json_values import Json, get_map, get_text, reject_keys
 from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.rejections import volume_in_use_message
-from swarm.model.stacks import ANONYMOUS_LABEL
 
 # A node deletes a container shortly after it is removed from the cluster. No event reports this, so
 # we poll.
@@ -81,14 +79,6 @@ def _containers_with(client: Client, name: str) -> list[str]:
         if (container.is_standalone or container.state in ALIVE_STATES)
         and any(mount.source == name for mount in container.spec.task.container.mounts)
     ]
-
-
-def remove_anonymous_volumes(client: Client, container: api.ContainerSpec) -> None:
-    """Delete a removed container's anonymous volumes. As in Docker, skip any that are in use."""
-    for mount in container.mounts:
-        if ANONYMOUS_LABEL in mount.volume_labels:
-            with suppress(SwarmError):
-                remove_volumes(client, _await_release(client, mount.source))
 
 
 def _await_release(client: Client, name: str) -> list[api.Volume]:

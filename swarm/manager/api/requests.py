@@ -14,6 +14,7 @@ from swarm.manager.core import requests, rights
 from swarm.manager.core.store import Ids, Store, redacted
 from swarm.manager.core.store.kinds import Row, StoreObject
 from swarm.manager.core.validate import objects, resolve
+from swarm.manager.core.validate.data_warnings import warn_of_data
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 
@@ -68,9 +69,23 @@ class ControlRequests:
         except StopIteration as done:
             return cast("api.Result", done.value)
 
+    async def change_services(
+        self, caller: api.Caller, request_id: str, build: Callable[[], api.Transaction]
+    ) -> list[str]:
+        """Commit a transaction, and return the warnings about its services' data."""
+        warnings: list[str] = []
+
+        def build_and_warn() -> api.Transaction:
+            transaction = build()
+            warnings[:] = warn_of_data(self.store, transaction)
+            return transaction
+
+        await self.commit(caller, request_id, build_and_warn)
+        return warnings
+
     def check_dry_run(self, caller: api.Caller, transaction: api.Transaction) -> None:
         """Raise Refused if `commit` would refuse this transaction."""
-        rights.check_transaction(self.store, rights.user_of(self.store, caller), transaction)
+        requests.check_transaction(self.store, rights.user_of(self.store, caller), transaction)
 
     def is_done(self, request_id: str) -> bool:
         """Return True if an earlier attempt of this request has already succeeded."""
@@ -84,28 +99,20 @@ class ControlRequests:
         return requests.RequestIds(request_id).new()
 
     async def remove_object(
-        self,
-        row_type: type[StoreObject],
-        request: _Removal,
-        caller: api.Caller,
-        check: Callable[[str], StoreObject] | None = None,
+        self, row_type: type[StoreObject], request: _Removal, caller: api.Caller
     ) -> str:
         """Remove an object and return its id.
 
-        If an earlier attempt has already removed it, return `request.reference` instead. `check`
-        gets the id and returns the object, or raises InvalidRequest to prevent the removal.
+        If an earlier attempt has already removed it, return `request.reference` instead.
         """
         if self.is_done(request.request_id):
             return request.reference
         key = resolve.find_object(self.store, row_type, request.reference).id
-
-        def build() -> api.Transaction:
-            transaction = objects.remove(self.store, row_type, key, caller.who)
-            if check is not None:
-                transaction.changes[0].expected_version = check(key).meta.version
-            return transaction
-
-        await self.commit(caller, request.request_id, build)
+        await self.commit(
+            caller,
+            request.request_id,
+            lambda: objects.remove(self.store, row_type, key, caller.who),
+        )
         return key
 
     async def read_object(self, row_type: type[Row], reference: str, context: CallContext) -> Row:
@@ -134,6 +141,8 @@ def on_leader(
     return method
 
 
-def index_of(request: api.UpdateServiceRequest | api.UpdateNodeRequest) -> int | None:
+def index_of(
+    request: api.UpdateServiceRequest | api.RemoveServiceRequest | api.UpdateNodeRequest,
+) -> int | None:
     """Return the request's `--check-index` value, or None if it is not set."""
     return request.check_index if request.HasField("check_index") else None

@@ -8,11 +8,12 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
+from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
-from swarm.manager.core.store import Ids, redacted
+from swarm.manager.core.store import redacted
 from swarm.manager.core.store.kinds import by_port_fault
-from swarm.manager.core.validate import resolve, service
+from swarm.manager.core.validate import objects, resolve, service
 from swarm.manager.core.validate.node_support import why_no_network
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.defaults import REPLICAS
@@ -29,13 +30,15 @@ class ServiceMethods(ControlRequests):
     async def CreateService(
         self, request: api.CreateServiceRequest, caller: api.Caller
     ) -> api.CreateServiceResponse:
-        def build(ids: Ids) -> api.Transaction:
+        def build() -> api.Transaction:
+            ids = RequestIds(request.request_id)
             transaction = service.create(self.store, request.spec, ids, caller.who)
             service.attach_login(transaction, _login_to_store(request))
             return transaction
 
-        created = self._current_view(await self.create_object(caller, request.request_id, build))
-        warnings = service.find_warnings(self.store, created.spec)
+        warnings = await self.change_services(caller, request.request_id, build)
+        created = self._current_view(RequestIds(request.request_id).new())
+        warnings += service.find_warnings(self.store, created.spec)
         warnings += warn_of_ignored_count(request.spec, REPLICAS, created.desired_tasks)
         return api.CreateServiceResponse(service=created, warnings=warnings)
 
@@ -97,9 +100,9 @@ class ServiceMethods(ControlRequests):
 
         before = self.store.service(request.service_id) or api.Service()
         old_spec = self.store.spec(before.id, before.revision) or api.ServiceSpec()
-        await self.commit(caller, request.request_id, build)
+        warnings = await self.change_services(caller, request.request_id, build)
         updated = self._current_view(request.service_id)
-        warnings = service.find_warnings(self.store, updated.spec)
+        warnings += service.find_warnings(self.store, updated.spec)
         warnings += warn_of_ignored_count(
             request.spec, replicas_in(old_spec), before.scaled_replicas, updated.desired_tasks
         )
@@ -121,12 +124,19 @@ class ServiceMethods(ControlRequests):
     async def RemoveService(
         self, request: api.RemoveServiceRequest, caller: api.Caller
     ) -> api.RemoveServiceResponse:
-        def check_index(key: str) -> api.Service:
-            return service.check_version(self.store, key, 0, request.check_index)
+        if self.is_done(request.request_id):
+            return api.RemoveServiceResponse(service_id=request.reference)
+        key, index = resolve.service(self.store, request.reference).id, index_of(request)
 
-        check = check_index if request.HasField("check_index") else None
-        key = await self.remove_object(api.Service, request, caller, check)
-        return api.RemoveServiceResponse(service_id=key)
+        def build() -> api.Transaction:
+            transaction = objects.remove(self.store, api.Service, key, caller.who)
+            if index is not None:
+                row = service.check_version(self.store, key, 0, index)
+                transaction.changes[0].expected_version = row.meta.version
+            return transaction
+
+        warnings = await self.change_services(caller, request.request_id, build)
+        return api.RemoveServiceResponse(service_id=key, warnings=warnings)
 
     def _current_view(self, service_id: str) -> api.ServiceView:
         """Return the service's API representation, which is empty if the service was removed."""

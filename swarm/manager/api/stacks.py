@@ -52,8 +52,9 @@ class StackMethods(ControlRequests):
             answers.append(answer)
             return transaction
 
-        await self.commit(caller, request.request_id, build)
+        warnings = await self.change_services(caller, request.request_id, build)
         if answers:
+            answers[-1].notes.extend(warnings)
             return answers[-1]
         # The client has retried a rollback that had already succeeded.
         newest = releases.require_releases(self.store, request.name)[-1]
@@ -76,8 +77,9 @@ class StackMethods(ControlRequests):
             answers.append(answer)
             return transaction
 
-        await self.commit(caller, request.request_id, build)
+        warnings = await self.change_services(caller, request.request_id, build)
         if answers:
+            answers[-1].notes.extend(warnings)
             return answers[-1]
         # The client has retried a request that had already succeeded.
         rows = canaries.services_named(self.store, request)
@@ -94,8 +96,8 @@ class StackMethods(ControlRequests):
             changes[:] = done
             return transaction
 
-        await self.commit(caller, request.request_id, build)
-        return api.RemoveStackResponse(changes=changes)
+        warnings = await self.change_services(caller, request.request_id, build)
+        return api.RemoveStackResponse(changes=changes, warnings=warnings)
 
     async def _deploy_stack(
         self, request: api.DeployStackRequest, caller: api.Caller
@@ -109,13 +111,13 @@ class StackMethods(ControlRequests):
             return transaction
 
         async with self.subnet_lock:
-            await self.commit(caller, request.request_id, build)
+            warnings = await self.change_services(caller, request.request_id, build)
         # A request with a used id isn't checked again, so it may name another stack's services.
         rows = stack.services_of(self.store, request.name)
         spec_by_name = {row.name: self.store.current_spec(row.id) for row in rows}
         sent = [spec for spec in request.services if spec.annotations.name in spec_by_name]
         specs = [spec_by_name[spec.annotations.name] for spec in sent]
-        warnings = find_warnings_of_all(self.store, specs)
+        warnings += find_warnings_of_all(self.store, specs)
         for given, stored in zip(sent, specs, strict=True):
             warnings += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
         warnings += warn_of_unselected_services(

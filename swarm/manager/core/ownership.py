@@ -6,7 +6,12 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import StoreObject, View
-from swarm.manager.core.store.kinds import KIND_BY_TABLE, by_granted_stack, by_volume_name
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TABLE,
+    by_granted_stack,
+    by_volume_name,
+    owner_name_of,
+)
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import owns_stack, project_of, stack_of, stack_of_annotations, stack_of_name
 from swarm.model.volumes import VOLUME_NAME, is_anonymous_name
@@ -46,8 +51,15 @@ def stack_of_volume(view: View, name: str) -> str:
     """Return the stack in a volume's name, or that of an anonymous volume's service."""
     if is_anonymous_name(name):
         records = view.find(api.VolumeRecord, by_volume_name, name)
-        return _common_stack(stack_of_service(view, row.service_id) for row in records)
+        return _common_stack(stack_of_owner(view, row) for row in records)
     return stack_of_name(name) if VOLUME_NAME.fullmatch(name) else ""
+
+
+def stack_of_owner(view: View, record: api.VolumeRecord) -> str:
+    """Return the stack of an anonymous volume's service, which may be removed."""
+    if view.service(record.service_id) is not None:
+        return stack_of_service(view, record.service_id)
+    return record.stack or stack_of_service_name(view, owner_name_of(record))
 
 
 def stack_of_image_name(view: View, name: str) -> str:

@@ -132,7 +132,7 @@ class Reconciler:
         self._controllers: dict[Controller, Stage] = {
             ImagePlacement(self._quarantine): Stage.BEFORE_ORCHESTRATORS,
             # A task's data must be on record before the task is replaced.
-            Recorder(self._budget.changes): Stage.BEFORE_ORCHESTRATORS,
+            Recorder(): Stage.BEFORE_ORCHESTRATORS,
         }
         if autopilot:
             self._controllers |= {

@@ -15,6 +15,7 @@ from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error
 from swarm.manager.core.store import Store, precondition
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.ids import id_from_number
+from swarm.manager.core.validate import visible_data
 from swarm.manager.core.validate.releases import preserve_results
 
 _ATTEMPTS = 5
@@ -55,7 +56,7 @@ def commit(
     successful one. It raises InvalidRequest on rejection. `store` is a function, because a snapshot
     can replace the store. An empty request id disables deduplication.
 
-    The transaction is checked against the caller's rights, and carries its own audit record.
+    The transaction must pass `check_transaction`, and carries its own audit record.
 
     Rejections that depend on the store's contents are committed too. Otherwise a delayed duplicate
     could succeed after the client was told that the request failed.
@@ -69,6 +70,12 @@ def commit(
         if result.rejected:
             break
     raise rejection_error(result)
+
+
+def check_transaction(store: Store, user: api.User, transaction: api.Transaction) -> None:
+    """Raise InvalidRequest if the user may not make these changes, or if they would hide data."""
+    rights.check_transaction(store, user, transaction)
+    visible_data.check_transaction(store, transaction)
 
 
 def earlier_success(store: Store, request_id: str) -> api.Result | None:
@@ -98,7 +105,7 @@ def _build_attempt(
     user = rights.user_of(store(), caller)
     try:
         transaction = build()
-        rights.check_transaction(store(), user, transaction)
+        check_transaction(store(), user, transaction)
         if user.id:
             # The rights may be taken away before the transaction is applied.
             transaction.preconditions.append(precondition(user))

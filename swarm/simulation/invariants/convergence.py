@@ -10,6 +10,7 @@ from swarm.manager.core.raft.storage import NO_LIMIT
 from swarm.manager.core.scheduler.constraint import matches, parse_all
 from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
 from swarm.manager.core.store import Store, View
+from swarm.manager.core.transfers.expiry import discard_steps
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, replicas_of
 from swarm.model.schedules import is_run_active, is_scheduled
@@ -25,7 +26,6 @@ from swarm.simulation.invariants.tasks import status_problem
 from swarm.simulation.trace import short_id, state
 from swarm.simulation.world.containers import JOB_IMAGE, Containers
 from swarm.simulation.world.manager_host import ManagerHost
-from swarm.worker.core.volumes import REMOVED_SERVICE
 
 # The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
 # the last snapshot are kept for slow followers.
@@ -203,7 +203,7 @@ def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
         surplus += [t for t in machine.containers.by_task if t not in assigned]
         if surplus:
             return f"{name} holds {short_id(surplus[0])}, which is not assigned"
-        if any(kind == REMOVED_SERVICE for kind, _ in machine.agent.rows):
+        if any(discard_steps(store, name)):
             return f"{name} still has to delete the volumes of a removed service"
         problem = (
             files.holdings_problem(name, machine.agent.core, store)

@@ -342,8 +342,8 @@ class AgentHost(Restartable):
                 self._check_removal(task_id)
                 containers.remove(task_id)
                 self._submit_after(self._rng.uniform(0.001, 0.1), events.Removed(task_id))
-            case effects.ListVolumes(remove):
-                found = containers.remove_volumes(remove)
+            case effects.ListVolumes():
+                found = containers.volumes_on_disk()
                 self._submit_after(self._rng.uniform(0.001, 0.1), events.VolumesListed(found))
             case effects.OpenPorts(task_id, ports):
                 endpoints = [

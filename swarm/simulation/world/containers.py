@@ -20,6 +20,7 @@ from swarm.worker.runtime.mounts import (
     check_required,
     container_mounts,
     volume_names,
+    volume_targets,
     writable_volumes,
 )
 from swarm.worker.runtime.port import (
@@ -169,7 +170,8 @@ class Containers:
                 mount.source, Volume(node_volume(mount.source, mount.volume_labels))
             )
         mounted = [self.volumes[mount.source].description for mount in mounts]
-        return delay, events.Prepared(run.task_id, mounted, writable_volumes(run, mounted))
+        data = writable_volumes(run, mounted)
+        return delay, events.Prepared(run.task_id, mounted, data, volume_targets(mounts))
 
     def written_by(self, task_id: str) -> list[Volume]:
         """Return the volumes that a task's container can write to."""

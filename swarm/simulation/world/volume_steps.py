@@ -92,6 +92,8 @@ class StepRunner:
                 for name in self._check_unused(step):
                     self._disk.volumes.pop(name, None)
                 self._agent.submit(events.VolumesRemoved())
+            case "discard":
+                self._discard(step)
             case _:
                 pass
         yield self._rng.uniform(0.01, 0.1)
@@ -146,6 +148,15 @@ class StepRunner:
             description = node_volume(name, labels.labels)
             self._disk.volumes[name] = replace(staged[name], description=description)
         self.staged[step.transfer_id] = None
+        self._agent.submit(events.VolumesRemoved())
+
+    def _discard(self, step: api.VolumeStep) -> None:
+        for name in step.volumes:
+            volume = self._disk.volumes.get(name)
+            if volume is not None and not (step.discard.only_if_empty and volume.rows):
+                self._disk.remove_volumes([name])
+            if name in self._disk.volumes:
+                raise _StepFailed("the volume has files, or is in use")
         self._agent.submit(events.VolumesRemoved())
 
     def _check_unused(self, step: api.VolumeStep) -> list[str]:

@@ -37,12 +37,7 @@ class ListRuntime:
 
 @dataclass(frozen=True, slots=True)
 class ListVolumes:
-    """Remove the volumes in `remove` unless they are in use, then list the rest.
-
-    The result is VolumesListed or VolumesListFailed.
-    """
-
-    remove: Sequence[str] = ()
+    """List the volumes on the disk. The result is VolumesListed or VolumesListFailed."""
 
 
 @dataclass(frozen=True, slots=True)

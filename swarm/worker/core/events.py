@@ -8,7 +8,7 @@ ignored.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from swarm import api
@@ -214,6 +214,8 @@ class Prepared:
     volumes: Sequence[api.NodeVolume] = ()
     # The volumes and folders on the node's own disk that the task can write to.
     data: Sequence[str] = ()
+    # Maps a volume's name to its path in the container.
+    targets: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,6 +148,7 @@ def task_run(
         ports=tuple(dict.fromkeys(port for port, _, _ in published_ports(spec))),
         registry_auth=dependencies.logins.get(task.service_id, ""),
         slot=None if is_job(spec) else task.slot,
+        anonymous_volumes=tuple(volume for volume in task.volumes if volume.service_id),
         required_volumes=tuple(volume.name for volume in task.volumes if volume.must_exist),
         networks=networks,
         engine_networks=_engine_networks(task, spec, node),

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.model.scale import Scale
 from swarm.model.timers import Wakeups
-from swarm.worker.core import effects, events, task_messages, volumes
+from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions
 from swarm.worker.core.journal import Journal
@@ -76,7 +76,7 @@ class AgentCore:
         self._conditions = Conditions()
         self._session = Session(rng, self._config.session, Outbox())
         self._journal = Journal()
-        self._volumes = Volumes(self._journal)
+        self._volumes = Volumes()
         self._network = NetworkCore(node_id, self._journal, self._config.scale)
         self._dependencies = Dependencies()
         self._subscriptions = Subscriptions()
@@ -292,8 +292,10 @@ class AgentCore:
                 case "position":
                     position = api.Assignments.FromString(row.value)
                     self._session.position = (position.incarnation, position.store_version)
-                case kind if kind in (volumes.REMOVED_SERVICE, *stored.ROW_KINDS):
-                    pass  # Volumes and NetworkCore load their own rows.
+                case "removed_service":  # 0.2.0 was about to delete this service's volumes.
+                    self._journal.delete(row.kind, row.key)
+                case kind if kind in stored.ROW_KINDS:
+                    pass  # NetworkCore loads its own rows.
                 case _:
                     self._out.append(
                         effects.Warn(f"the database has a row of unknown kind {row.kind}")
@@ -383,7 +385,6 @@ class AgentCore:
             self._serve_session(self._session.reject_assignments(reason, now), now, now_ns)
             return
         self._dependencies.apply_assignments(assignments)
-        self._volumes.services_removed(assignments.removed_service_ids, now)
         position = api.Assignments(
             incarnation=assignments.incarnation, store_version=assignments.store_version
         )

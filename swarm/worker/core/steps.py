@@ -73,7 +73,9 @@ class Steps:
         return out
 
     def _keep_files(self, assigned_ids: Iterable[str]) -> list[effects.Effect]:
-        kept = sorted({*assigned_ids, *(step.transfer_id for step in self._running.values())})
+        kept = sorted(
+            {*assigned_ids, *(step.transfer_id for step in self._running.values())} - {""}
+        )
         if kept == self._kept_transfer_ids:
             return []
         self._kept_transfer_ids = kept
@@ -84,6 +86,9 @@ class Steps:
         names = set(step.volumes)
         if any(names.intersection(self._running[key].volumes) for key in self._cancelled_ids):
             return False
+        if step.HasField("discard"):
+            # Even a stopped container keeps its volumes from being removed.
+            return not any(names.intersection(_data_of(machine)) for machine in machines)
         return not _needs_quiet(step) or not any(
             # A container that belongs to no known task could mount anything.
             machine.may_run and (machine.spec is None or names.intersection(_data_of(machine)))
@@ -93,7 +98,7 @@ class Steps:
 
 def _needs_quiet(step: api.VolumeStep) -> bool:
     is_last_pass = step.send.is_last or step.copy.is_last
-    return is_last_pass or step.WhichOneof("action") in ("install", "retire")
+    return is_last_pass or step.WhichOneof("action") in ("install", "retire", "discard")
 
 
 def _data_of(machine: TaskStateMachine) -> list[str]:

@@ -26,7 +26,7 @@ from enum import Enum
 from swarm import api
 from swarm.model import defaults
 from swarm.model.containers import is_container
-from swarm.model.limits import GRACE_NS_MAX
+from swarm.model.limits import GRACE_NS_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import predefined_network_of
 from swarm.worker.core import effects, events, task_messages
@@ -245,8 +245,8 @@ class TaskStateMachine:
                 self._on_saved(now_ns)
             case task_messages.Due():
                 self._retries.end_pauses(now)
-            case events.Prepared(data=data):
-                self._on_prepared(data, now_ns)
+            case events.Prepared():
+                self._on_prepared(event, now_ns)
             case events.PrepareFailed():
                 self._prepare_failed(event, now_ns)
             case events.OutsideWritersFound():
@@ -398,10 +398,14 @@ class TaskStateMachine:
             self._was_started = True
             self._out.append(effects.Start(self.id))
 
-    def _on_prepared(self, data: Sequence[str], now_ns: int) -> None:
+    def _on_prepared(self, prepared: events.Prepared, now_ns: int) -> None:
         if self.phase is Phase.PREPARING:
             if self.status.state < api.TASK_STATE_READY:
-                self.status.data[:] = data
+                self.status.data[:] = prepared.data
+                for volume in prepared.volumes:
+                    target = prepared.targets.get(volume.name, "")
+                    if volume.service_id and len(target.encode()) <= VOLUME_TARGET_MAX:
+                        self.status.targets[volume.name] = target
             self._finish_step(Phase.CREATED)
             self._set_state(api.TASK_STATE_READY, "prepared", now_ns)
 

@@ -6,8 +6,6 @@ A database therefore keeps its data when its task is replaced, as it does with `
 
 from __future__ import annotations
 
-import hashlib
-import posixpath
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from copy import deepcopy
@@ -17,7 +15,17 @@ from typing import Any, NamedTuple
 from swarm import api
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.stacks import SERVICE_LABEL, anonymous_volume_labels
-from swarm.model.volumes import binds_folder, is_disk_file_system, is_named_volume, writable_sources
+from swarm.model.volumes import (
+    anonymous_name,
+    belongs_at,
+    binds_folder,
+    clean_path,
+    is_anonymous_mount,
+    is_disk_file_system,
+    is_inside,
+    is_named_volume,
+    writable_sources,
+)
 from swarm.worker.runtime.port import NODE_LABEL, RuntimeRefused, TaskRun
 
 
@@ -29,8 +37,8 @@ def container_mounts(
     `image` is the "config" object of the image's configuration. `node` keeps a global service's
     volume names unique when several nodes share a volume store.
     """
-    taken = {_clean_path(place.target) for place in (*run.container.mounts, *run.files)}
-    declared = dict.fromkeys(map(_clean_path, image.get("Volumes") or ()))
+    taken = {clean_path(place.target) for place in (*run.container.mounts, *run.files)}
+    declared = dict.fromkeys(map(clean_path, image.get("Volumes") or ()))
     if len(declared) > IMAGE_VOLUMES_MAX:
         raise RuntimeRefused(f"The image has more than {IMAGE_VOLUMES_MAX} VOLUME paths.", "image")
     for target in declared:
@@ -38,33 +46,39 @@ def container_mounts(
             raise RuntimeRefused(f"An image can't have a VOLUME at {target[:100]}.", "image")
     own = [
         api.Mount(type=api.MOUNT_TYPE_VOLUME, target=target)
-        for target in declared
+        for target in _keep_data_visible(run, declared)
         if target not in taken
     ]
     return tuple(_name_anonymous(mount, run, node) for mount in (*run.container.mounts, *own))
 
 
+def _keep_data_visible(run: TaskRun, declared: Iterable[str]) -> list[str]:
+    """Return the paths for an image's volumes, so that no new one hides the replica's data.
+
+    PostgreSQL 18, for example, has moved its VOLUME from /var/lib/postgresql/data one level up.
+    """
+    known = [volume.target for volume in run.anonymous_volumes if volume.target]
+    paths: list[str] = []
+    for target in declared:
+        above = [] if target in known else [path for path in known if is_inside(target, path)]
+        paths += above or [target]
+        paths += [path for path in known if is_inside(path, target)]
+    return list(dict.fromkeys(paths))
+
+
 def is_in_dev(target: str) -> bool:
     """Return True if the path in a container is /dev or lies below it."""
-    return f"{_clean_path(target)}/".startswith("/dev/")
-
-
-def _clean_path(target: str) -> str:
-    return posixpath.normpath("/" + target.lstrip("/"))
+    return is_inside(clean_path(target), "/dev")
 
 
 def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
-    """Give an anonymous volume a stable name based on its service, replica and mount point.
-
-    Volumes with a driver or options are unchanged, because their data is stored elsewhere.
-    """
-    has_name = mount.type != api.MOUNT_TYPE_VOLUME or mount.source
-    if has_name or run.slot is None or mount.volume_driver or mount.volume_options:
+    """Give an anonymous mount the replica's volume at its path, or a stable name for a new one."""
+    if run.slot is None or not is_anonymous_mount(mount):
         return mount
     service_id = run.container.labels.get(SERVICE_LABEL, "")
-    place = (service_id, str(run.slot or node), _clean_path(mount.target))
+    known = (one.name for one in run.anonymous_volumes if belongs_at(one, run.slot, mount.target))
     named = deepcopy(mount)
-    named.source = hashlib.sha256("\0".join(place).encode()).hexdigest()
+    named.source = next(known, anonymous_name(service_id, str(run.slot or node), mount.target))
     named.volume_labels.update(anonymous_volume_labels(service_id, run.slot))
     return named
 
@@ -84,6 +98,11 @@ def check_inherits_nothing(run: TaskRun, mount: api.Mount, options: Mapping[str,
 
 def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
     return [mount.source for mount in mounts if is_named_volume(mount)]
+
+
+def volume_targets(mounts: Sequence[api.Mount]) -> dict[str, str]:
+    """Map the name of each volume to its path in the container."""
+    return {mount.source: clean_path(mount.target) for mount in mounts if is_named_volume(mount)}
 
 
 class HostMount(NamedTuple):

@@ -153,6 +153,8 @@ class TaskRun:
     # The replica number that the task's anonymous volumes belong to (0 in a global service). If it
     # is None, the volumes are removed with the task.
     slot: int | None = None
+    # The anonymous volumes that the replica has already.
+    anonymous_volumes: tuple[api.TaskVolume, ...] = ()
     # These volumes have data, so the task is refused if one is missing.
     required_volumes: tuple[str, ...] = ()
     # The networks that the task joins through the node's router. If this is empty and the task
@@ -556,8 +558,8 @@ class Runtime(Protocol):
         """Set up overlay networking, and return "" on success or the reason for failure."""
         return f"the {self.name} runtime can't connect tasks to networks"
 
-    async def prepare(self, run: TaskRun) -> Sequence[str]:
-        """Create the task's container unless it exists, and return the names of its volumes.
+    async def prepare(self, run: TaskRun) -> dict[str, str]:
+        """Create the task's container unless it exists, and return its volumes' paths by name.
 
         Raise RuntimeRefused if a setting isn't supported or the image doesn't exist.
         """

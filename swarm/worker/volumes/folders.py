@@ -32,7 +32,7 @@ from swarm.model.transfers import name_volumes
 from swarm.model.volumes import binds_folder, describe_volume, short_volume_name
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.mounts import find_host_mount, is_on_local_disk
-from swarm.worker.runtime.oci.root import sync_file_system
+from swarm.worker.runtime.oci.root import is_empty, sync_file_system
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeFailed
 from swarm.worker.volumes.outcome import StepFailed
@@ -266,6 +266,16 @@ class Folders:
             # Docker has kept the volume's name if a stopped container referred to it.
             async with self._renaming:
                 await self._unregister_if_missing(name)
+
+    async def discard(self, step: api.VolumeStep) -> None:
+        """Delete volumes that belong to no service. A folder that we can't read isn't empty."""
+        volumes = self._runtime.volumes
+        for name in map(check_name, step.volumes):
+            if step.discard.only_if_empty:
+                folder = _plain_folder(await volumes.inspect(name))
+                if not await asyncio.to_thread(is_empty, folder):
+                    raise StepFailed("The volume has files.")
+            await volumes.remove(name)
 
     async def _list_retired(self, step: api.VolumeStep) -> list[str]:
         own = (kept for kept in await self.list_kept() if kept.id == self._kept_id(step))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.host.background import Background
+from swarm.host.uninterrupted import uninterrupted
 from swarm.model.limits import ERROR_LENGTH_MAX
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
@@ -102,7 +103,7 @@ class Steps:
     def _report_end(self, step: api.VolumeStep, result: api.StepResult) -> None:
         del self._task_by_step_id[step.id]
         self._progress_by_step_id.pop(step.id, None)
-        if step.HasField("install") or step.HasField("retire"):
+        if step.WhichOneof("action") in ("install", "retire", "discard"):
             self._node.deliver(events.VolumesRemoved())
         self._node.deliver(events.StepEnded(result))
         if self._transfer_ids is not None and step.transfer_id not in self._transfer_ids:
@@ -150,6 +151,8 @@ class Steps:
                 await self.folders.retire(step)
             case "delete_retired":
                 await self.folders.delete_retired(step)
+            case "discard":
+                await uninterrupted(self.folders.discard(step))
             case _:
                 raise StepFailed("The node's swarmd is too old for this transfer. Upgrade it.")
         return None

@@ -276,7 +276,7 @@ def test_down_removes_volumes_after_tasks_are_gone(
         monkeypatch.setattr(manager_class, method, answer, raising=False)
     pauses = []
     clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
-    monkeypatch.setattr(compose_down, "time", clock)
+    monkeypatch.setattr("swarm.client.operations.volumes.time", clock)
     request.getfixturevalue("shop")
     ended = swarmctl("compose", "down", "-v")
     assert ended.out == "Removing volume shop_rows\nRemoving volume shop_shared\n"
@@ -309,7 +309,7 @@ def test_down_keeps_services_of_inactive_profiles(shop, swarmctl, monkeypatch, w
     text = SHOP.replace("image: db:1", "image: db:1\n    profiles: [data]")
     Path("compose.yaml").write_text(text)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
-    monkeypatch.setattr(compose_down, "remove_stack", lambda *_: print("Removing stack"))
+    monkeypatch.setattr(compose_down, "remove_stack", lambda *_, **__: print("Removing stack"))
     shop.tasks.clear()
     done = swarmctl("compose", *words.split())
     assert (done.code, done.out) == (0, f"Removing {removed}\n")
@@ -318,7 +318,7 @@ def test_down_keeps_services_of_inactive_profiles(shop, swarmctl, monkeypatch, w
 
 def test_down_works_with_an_invalid_file(shop, swarmctl, monkeypatch):
     Path("compose.yaml").write_text(SHOP.replace("image: db:1", "imagine: db:1"))
-    monkeypatch.setattr(compose_down, "remove_stack", lambda *_: print("Removing stack"))
+    monkeypatch.setattr(compose_down, "remove_stack", lambda *_, **__: print("Removing stack"))
     shop.tasks.clear()
     done = swarmctl("compose", "down")
     assert (done.code, done.out) == (0, "Removing stack\n")

@@ -18,11 +18,12 @@ from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
 from swarm.client import Client
 from swarm.client.endpoints import parse_endpoints
+from swarm.client.operations import volumes as volume_operations
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.names import natural_key
 from swarm.model.containers import Container
 from swarm.model.docker.mounts import parse_tmpfs
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks import RUN_LABEL, SERVICE_LABEL
 from tests.support.waiting import WAIT_S
 
 FLAGS = {
@@ -261,9 +262,16 @@ def test_flags_that_only_docker_has_are_not_supported_yet(swarmctl, words, flag)
     assert (done.code, done.err) == (125, f"{flag} is not supported yet\n")
 
 
-def test_rm_accepts_the_volumes_flag(manager, cluster, swarmctl) -> None:
+def test_rm_volumes_removes_only_the_containers_own(
+    manager, cluster, swarmctl, monkeypatch
+) -> None:
     assert swarmctl("run", "-dq", "--name", "one", "demo:1").code == 0
+    own = api.Volume(name="own", labels={SERVICE_LABEL: next(iter(cluster.services))})
+    volumes, removed = [own, api.Volume(name="earlier", service_name="one")], []
+    monkeypatch.setattr(volume_operations, "list_volumes", lambda _: (volumes, []))
+    monkeypatch.setattr(volume_operations, "remove_volumes", lambda _, found: removed.extend(found))
     assert swarmctl("rm", "-fv", "one").out == "one\n"
+    assert removed == [own]
     assert not cluster.services
 
 

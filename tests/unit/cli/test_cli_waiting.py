@@ -343,6 +343,8 @@ def test_scaling_to_the_same_number_resumes_nothing(manager, cluster, swarmctl, 
     assert "The update of service web is still paused" in result.err
 
 
-@pytest.mark.parametrize("words", ["service create -d --wait-timeout 1s x", "rm -v=false nosuch"])
+@pytest.mark.parametrize(
+    "words", ["service create -d --wait-timeout 1s x", "compose -p x down --remove-orphans=false"]
+)
 def test_option_without_effect_says_so(manager, swarmctl, words) -> None:
     assert "has no effect" in swarmctl(*words.split()).err

@@ -20,6 +20,7 @@ from swarm.client.operations.containers import (
 from swarm.client.operations.images import find_image
 from swarm.client.operations.names import random_name
 from swarm.client.operations.runs import REPORT_TIMEOUT_S, Runs, watch_briefly, watch_container
+from swarm.client.operations.volumes import remove_anonymous_volumes
 from swarm.gateways.engine_api.containers.config import container_spec_from_json
 from swarm.gateways.engine_api.containers.lookup import (
     container_of,
@@ -27,7 +28,6 @@ from swarm.gateways.engine_api.containers.lookup import (
     running_task,
 )
 from swarm.gateways.engine_api.protocol import ConflictError, Request, Response, Route, Stream
-from swarm.gateways.engine_api.volumes import remove_anonymous_volumes
 from swarm.model.containers import ALIVE_STATES, EXIT_NOT_STARTED, container_id_of, is_stopped
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import ApiError, Json, get_text
@@ -163,7 +163,8 @@ def _remove_container(request: Request) -> Response:
             for _ in watch_briefly(client, container, REPORT_TIMEOUT_S):
                 pass
         if request.get_bool("v"):
-            remove_anonymous_volumes(client, container.spec.task.container)
+            with suppress(SwarmError):  # Docker also ignores a volume that it can't remove.
+                remove_anonymous_volumes(client, container.service, container.spec)
     return _DONE
 
 

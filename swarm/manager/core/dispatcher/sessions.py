@@ -19,12 +19,10 @@ from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
-from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.root_rotation import manager_ids
 from swarm.manager.core.store import RowKey, StoreChange, View
-from swarm.manager.core.store.kinds import by_involved_node
+from swarm.manager.core.store.kinds import by_discarding_node, by_involved_node
 from swarm.manager.core.transfers.steps import steps_of_node
-from swarm.manager.core.volumes.records import active_on_node
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.roots import trusted_root_ids, trusted_roots
 from swarm.model.scale import Scale
@@ -75,8 +73,6 @@ class _Session:
     unknown: dict[str, float] = field(default_factory=dict[str, float])
     # The ids of tasks that were added, changed or removed since the last message to the agent.
     tasks: dict[str, None] = field(default_factory=dict[str, None])
-    # The ids of removed services that left anonymous volumes on the node.
-    removed_services: dict[str, None] = field(default_factory=dict[str, None])
     sent_revisions: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     dependencies: SentDependencies = field(default_factory=SentDependencies)
     flushed_at: float = float("-inf")
@@ -107,8 +103,6 @@ class Sessions:
         # The ids of sessions whose agent has seen a newer state than this manager has.
         self._behind: dict[str, None] = {}
         self._managers: Sequence[api.ManagerAddress] | None = None
-        # Maps each connected node to the services that have anonymous volumes on it.
-        self._slot_volumes = ReverseIndex[str]()
 
     def open_session(
         self, session_id: str, node_id: str, hello: api.SessionHello, now: float
@@ -132,7 +126,6 @@ class Sessions:
             self._feeds.close_feed(session_id)
             if self._session_by_node.get(session.node_id) is session:
                 del self._session_by_node[session.node_id]
-                self._slot_volumes.remove_id(session.node_id)
 
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
         """Schedule messages for the agents that a log entry affects.
@@ -145,7 +138,7 @@ class Sessions:
         for change in changes:
             self.quarantine.lift_if_changed(change)
             with self.quarantine.guard(*subject_of(change.row)):
-                self._apply_change(change, view, now)
+                self._apply_change(change, now)
         if self._period_ns != (period_ns := heartbeat_period_ns(view, self._scale)):
             self._period_ns = period_ns
             self._resend_info(now)
@@ -155,20 +148,16 @@ class Sessions:
         for session_id in list(self._behind):
             self._schedule_flush(self._sessions[session_id], now)
 
-    def _apply_change(self, change: StoreChange, view: View, now: float) -> None:
+    def _apply_change(self, change: StoreChange, now: float) -> None:
         row = change.row
         if isinstance(row, api.Task):
             self._task_changed(change.old, change.new, row, now)
-            if change.new is None and view.service(row.service_id) is None:
-                self._remove_slot_volumes(row.service_id, view, now)
-        elif isinstance(row, api.Service) and change.new is None:
-            self._remove_slot_volumes(row.id, view, now)
         elif isinstance(row, api.Node):
             self._node_changed(change.old, change.new, row.id, now)
         elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, now)
-        elif isinstance(row, api.Transfer):
-            self._transfer_changed(change.old, row, now)
+        elif isinstance(row, api.Transfer | api.VolumeRecord):
+            self._resend_steps(change, now)
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
@@ -257,8 +246,6 @@ class Sessions:
         if node is None:
             flush.close[session.id] = "the node was removed from the cluster"
             return 0
-        if session.owes_complete:
-            self._index_slot_volumes(node)
         messages: list[SessionSend] = []
 
         def send(message: api.ManagerMessage) -> None:
@@ -318,7 +305,6 @@ class Sessions:
         if not isinstance(old, api.Node) or not isinstance(new, api.Node):
             self._schedule_flush(session, now)
             return
-        self._index_slot_volumes(new)
         # An agent that announces a restart waits until it sees the node's new state.
         is_confirmed = old.status.state != new.status.state == api.NODE_STATE_RESTARTING
         if old.role != new.role or old.spec != new.spec or is_confirmed:
@@ -326,26 +312,6 @@ class Sessions:
             self._schedule_flush(session, now)
         if old.description.images.digests != new.description.images.digests:
             session.owes_duties = True
-            self._schedule_flush(session, now)
-
-    def _index_slot_volumes(self, node: api.Node) -> None:
-        volumes = node.description.volumes
-        self._slot_volumes.set_values(node.id, (v.service_id for v in volumes if v.service_id))
-
-    def _remove_slot_volumes(self, service_id: str, view: View, now: float) -> None:
-        """Tell nodes to delete the anonymous volumes of a removed service.
-
-        This is repeated whenever one of the service's tasks is deleted, in case the task created a
-        volume. A node keeps them all if a user has adopted one.
-        """
-        for node_id in self._slot_volumes.ids_with(service_id):
-            if any(
-                row.adopted and row.service_id == service_id
-                for row in active_on_node(view, node_id)
-            ):
-                continue
-            session = self._session_by_node[node_id]
-            session.removed_services[service_id] = None
             self._schedule_flush(session, now)
 
     def _image_changed(self, old: object, new: object, now: float) -> None:
@@ -366,11 +332,9 @@ class Sessions:
                 session.owes_duties = True
                 self._schedule_flush(session, now)
 
-    def _transfer_changed(self, old: object, new: api.Transfer, now: float) -> None:
-        before = by_involved_node(old) if isinstance(old, api.Transfer) else ()
-        for session in filter(
-            None, map(self._session_by_node.get, [*before, *by_involved_node(new)])
-        ):
+    def _resend_steps(self, change: StoreChange, now: float) -> None:
+        node_ids = [*_nodes_with_steps(change.old), *_nodes_with_steps(change.new)]
+        for session in filter(None, map(self._session_by_node.get, node_ids)):
             session.owes_steps = True
             self._schedule_flush(session, now)
 
@@ -451,9 +415,8 @@ class Sessions:
         session.tasks.clear()
         session.owes_complete = False
         secrets, configs, logins = session.dependencies.withdraw_unused()
-        services, session.removed_services = list(session.removed_services), {}
         steps = steps_of_node(view, session.node_id) if complete or session.owes_steps else None
-        news = (tasks, removed, more, secrets, configs, logins, services, session.owes_steps)
+        news = (tasks, removed, more, secrets, configs, logins, session.owes_steps)
         session.owes_steps = False
         if not complete and not any(news):
             return None
@@ -467,11 +430,16 @@ class Sessions:
             removed_secret_ids=secrets,
             removed_config_ids=configs,
             removed_login_ids=logins,
-            removed_service_ids=services,
             data_path_port=data_path_port(view) if complete else 0,
             volume_steps=steps,
             late_task_ids=[t.id for t in tasks if self._feeds.table.must_wait_for_peers(t)],
         )
+
+
+def _nodes_with_steps(row: object) -> list[str]:
+    if isinstance(row, api.Transfer):
+        return by_involved_node(row)
+    return by_discarding_node(row) if isinstance(row, api.VolumeRecord) else []
 
 
 def _unsent_revisions(

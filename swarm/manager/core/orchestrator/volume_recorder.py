@@ -1,4 +1,4 @@
-"""Keep the volume records up to date as tasks start, machines return and services are removed.
+"""Keep the volume records up to date as tasks start and machines return.
 
 Only an agent knows which volumes an image declares, and whether a path is a folder on a local disk.
 The leader believes that only for tasks that it has assigned to the agent.
@@ -7,17 +7,17 @@ The leader believes that only for tasks that it has assigned to the agent.
 from __future__ import annotations
 
 import hashlib
-from itertools import islice
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
-from swarm.manager.core.store.kinds import by_key_digest, by_owner
-from swarm.manager.core.volumes import records
+from swarm.manager.core.store.kinds import by_key_digest
+from swarm.manager.core.volumes import anonymous, records
 from swarm.model.autoscaling import most_replicas
-from swarm.model.limits import IMAGE_VOLUMES_MAX
+from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
+from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
 from swarm.model.volumes import is_anonymous_name, writable_sources
 
@@ -25,22 +25,16 @@ from swarm.model.volumes import is_anonymous_name, writable_sources
 class Recorder(Controller):
     """Collects the changes that affect records, and writes the records before tasks are placed."""
 
-    def __init__(self, deletions_max: int) -> None:
-        self._deletions_max = deletions_max
+    def __init__(self) -> None:
         # Whole tasks are kept, because a task may be deleted before the next pass.
         self._task_by_id: dict[str, api.Task] = {}
         self._joined_node_ids: dict[str, None] = {}
-        self._removed_service_ids: dict[str, None] = {}
         # These services may now have a single replica, whose folders aren't recorded yet.
         self._changed_service_ids: dict[str, None] = {}
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
-        services = self._removed_service_ids or self._changed_service_ids
+        services = self._changed_service_ids
         return ctx.now if self._task_by_id or self._joined_node_ids or services else None
-
-    def start(self, view: View) -> None:
-        for record in view.rows(api.VolumeRecord):
-            self._queue_if_ownerless(record, view)
 
     def load_row(self, row: StoreObject, _view: View, _now: float) -> None:
         if isinstance(row, api.Task):
@@ -64,24 +58,18 @@ class Recorder(Controller):
             self._changed_service_ids[new.service_id] = None
         elif isinstance(new, api.Node) and _has_former_key(new):
             self._joined_node_ids[new.id] = None
-        elif isinstance(old, api.Service) and new is None:
-            self._removed_service_ids[old.id] = None
+        elif isinstance(old, api.Task) and old.status.targets and old.status.never_started:
+            self._task_by_id[old.id] = old
 
     def retry_row(self, row: StoreObject, view: View) -> None:
         """Queue everything that may have caused a rejected change of a record."""
         if isinstance(row, api.VolumeRecord):
-            self._queue_if_ownerless(row, view)
             self._joined_node_ids[row.node_id] = None
             for task in view.tasks_of_node(row.node_id):
                 self._queue_task(task)
 
-    def _queue_if_ownerless(self, record: api.VolumeRecord, view: View) -> None:
-        if record.service_id and view.service(record.service_id) is None:
-            self._removed_service_ids[record.service_id] = None
-
     def run_pass(self, ctx: PassContext) -> None:
-        """Write the queued changes. Deletions beyond `deletions_max` wait for the next pass."""
-        draft, deletions_max = ctx.draft, self._deletions_max
+        draft = ctx.draft
         for node in filter(None, map(draft.node, self._joined_node_ids)):
             with ctx.quarantine.guard(api.TABLE_NODE, node.id):
                 _move_to_successor(draft, node)
@@ -95,15 +83,6 @@ class Recorder(Controller):
                 _record_status(draft, task)
         self._joined_node_ids.clear()
         self._task_by_id.clear()
-        for service_id in list(self._removed_service_ids):
-            owned = draft.find(api.VolumeRecord, by_owner, service_id)
-            ownerless = [record for record in owned if not record.adopted]
-            for record in islice(ownerless, deletions_max):
-                draft.delete(api.TABLE_VOLUME_RECORD, record.id)
-            deletions_max -= len(ownerless)
-            if deletions_max < 0:
-                return
-            del self._removed_service_ids[service_id]
 
 
 def _has_former_key(node: api.Node) -> bool:
@@ -147,14 +126,45 @@ def _record_status(draft: Draft, task: api.Task) -> None:
         return
     if task.status.never_started:
         _retract_writer(draft, task)
+        _record_unused(draft, task, node)
         return
-    assigned = {volume.name for volume in task.volumes}
+    named = {volume.name for volume in task.volumes if not volume.service_id}
     for name in dict.fromkeys(task.status.data):
-        old = records.get_record(draft, name, node.id)
-        if name not in assigned:
+        if name not in named:
             _record_unnamed(draft, task, name, node)
-        elif old is not None and not old.created:
-            draft.replace(copy_with(old, created=True))
+        if (old := records.get_record(draft, name, node.id)) is not None:
+            _record_use(draft, task, old, is_named=name in named)
+
+
+def _record_use(draft: Draft, task: api.Task, old: api.VolumeRecord, *, is_named: bool) -> None:
+    """Record that a task has found its volume, and may have changed it."""
+    record = copy_with(old)
+    record.created |= is_named
+    if records.is_written_by(old, task):
+        if old.lineage:
+            record.written_at_ns = max(old.written_at_ns, task.meta.created_at_ns)
+        if old.service_id and not is_terminal(task):
+            record.created, record.target = True, old.target or _target_of(task, old.name)
+            if not is_named and draft.service(task.service_id) is not None:
+                record.stack = stack_of(draft.current_spec(task.service_id).annotations.labels)
+                records.add_writer(record, task, is_certain=True)
+    if record != old:
+        draft.replace(record)
+
+
+def _record_unused(draft: Draft, task: api.Task, node: api.Node) -> None:
+    """Record anonymous volumes that a removed service has only prepared, so that they expire."""
+    names = task.status.data if draft.service(task.service_id) is None else ()
+    for name in filter(is_anonymous_name, names):
+        if name in task.status.targets and not records.records_named(draft, name):
+            record = records.new_record(name, node)
+            record.service_id, record.slot = task.service_id, task.slot
+            draft.create(record)
+
+
+def _target_of(task: api.Task, name: str) -> str:
+    target = task.status.targets.get(name, "")
+    return target if target.isprintable() and len(target) <= VOLUME_TARGET_MAX else ""
 
 
 def _retract_writer(draft: Draft, task: api.Task) -> None:
@@ -172,21 +182,26 @@ def _retract_writer(draft: Draft, task: api.Task) -> None:
 def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> None:
     """Record a replica's anonymous volume, or the bind-mounted folder of a single replica."""
     old = records.get_record(draft, name, node.id)
-    if not task.slot or (old is not None and records.is_written_by(old, task)):
+    if old is not None and records.is_written_by(old, task):
         return
     spec = draft.spec(task.service_id, task.revision) or api.ServiceSpec()
     record = records.reopen_record(old, name, node)
     if is_anonymous_name(name):
-        is_full = len(records.anonymous_records(draft, task)) >= IMAGE_VOLUMES_MAX
+        is_full = len(anonymous.find_in_slot(draft, task.service_id, task)) >= IMAGE_VOLUMES_MAX
         # A user may have named the volume before any task had written to it. It has no owner then.
         is_owned = old is not None and old.service_id
-        others = filter(records.holds_data, records.records_named(draft, name))
+        others = filter(records.holds_data, records.records_named(draft, name) if task.slot else ())
         has_moved = is_terminal(task) and any(not row.abandoned for row in others)
-        if is_owned or is_full or has_moved or draft.service(task.service_id) is None:
+        if is_owned or is_full or has_moved or not _may_own(draft, task, name):
             return
-        record.service_id, record.slot, record.created = task.service_id, task.slot, True
+        record.service_id, record.service_name = task.service_id, task.service_name
+        record.slot, record.target = task.slot, _target_of(task, name)
+        record.created, record.is_temporary = True, spec.HasField("remove_after_ns")
+        record.stack = stack_of(spec.annotations.labels)
+        anonymous.copy_owner(draft, record)
     elif (
-        name not in writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
+        not task.slot
+        or name not in writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
         or name in records.shared_sources(draft, task.service_id)
         or not _is_only_replica(draft, task)
     ):
@@ -194,6 +209,13 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
     records.add_writer(record, task, is_certain=True)
     record.abandoned = _is_superseded(draft, task)
     (draft.create if old is None else draft.replace)(record)
+
+
+def _may_own(view: View, task: api.Task, name: str) -> bool:
+    """Return False if the task's node claims a copy of another service's anonymous volume."""
+    first = next(iter(records.records_named(view, name)), api.VolumeRecord())
+    is_assigned = any(volume.name == name for volume in task.volumes)
+    return is_assigned or first.service_id in ("", task.service_id)
 
 
 def _is_only_replica(view: View, task: api.Task) -> bool:
@@ -206,5 +228,7 @@ def _is_only_replica(view: View, task: api.Task) -> bool:
 
 def _is_superseded(view: View, task: api.Task) -> bool:
     """Return True if the replica's next task went to another node before this data was known."""
-    tasks = [other for other in view.tasks_of_slot(*slot_key(task)) if other.node_id]
+    service = view.service(task.service_id) or view.service_by_name(task.service_name)
+    key = slot_key(task)._replace(service_id=service.id if service else "")
+    tasks = [other for other in view.tasks_of_slot(*key) if other.node_id]
     return any(is_desired_running(last) and last.node_id != task.node_id for last in tasks[-1:])

@@ -12,7 +12,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
-from swarm.manager.core.rights import check_transaction
+from swarm.manager.core.requests import check_transaction
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View
@@ -26,6 +26,7 @@ from swarm.manager.core.validate import (
     stack_rollback,
     volume_choices,
 )
+from swarm.manager.core.validate.data_warnings import warn_of_data
 from swarm.manager.core.validate.objects import remove
 from swarm.manager.core.validate.release_result import result_of
 from swarm.model.messages import copy_with
@@ -179,6 +180,7 @@ def _apply_change(
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
     objects.volumes += volume_choices.describe_choices(store, transaction)
+    objects.warnings += warn_of_data(store, transaction)
     _commit_or_raise(dry_run, user, transaction)
     found = store.service(service_id)
     if found is not None:

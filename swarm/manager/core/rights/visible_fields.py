@@ -88,7 +88,8 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     "user_id keeper_node_ids platforms registry_digests build_digests",
     api.GetImageResponse: "image layer_bytes",
     # `volume prune` skips other stacks' volumes, because it doesn't see that they are dangling.
-    api.Volume: "name node_id driver created_at_ns labels in_use hostname id meta status is_lost "
+    api.Volume: "alias service_name stack "
+    "name node_id driver created_at_ns labels in_use hostname id meta status is_lost "
     "is_abandoned size_bytes",
     api.TransferView: "transfer hostname to_hostname services progress",
     api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",

@@ -317,7 +317,7 @@ class Scheduler:
     ) -> list[api.Task]:
         demand = self.nodes.demand(draft, key.service_id, key.revision)
         is_mixed = not key.slot and records.has_unnamed_data(draft, key.service_id, demand.folders)
-        # A removed service's tasks are about to be deleted, and some records are gone already.
+        # A removed service's tasks are about to be deleted.
         is_removed = draft.base.service(key.service_id) is None
         tasks: list[api.Task] = []
         while ids and len(tasks) < most:
@@ -385,7 +385,7 @@ class Scheduler:
         if demand.generic and info is not None:
             assigned.assigned_generic.extend(info.assign_generic(task.id, demand))
         slots = [slot_key(assigned)]
-        if info is not None and (demand.volumes or self._group_of[task.id].slot):
+        if info is not None and (demand.volumes or self._group_of[task.id].slot or not task.slot):
             with draft.group(slots[0]):
                 records.record_assignment(draft, assigned, demand.volumes, info.node)
         if demand.max_replicas_per_node:

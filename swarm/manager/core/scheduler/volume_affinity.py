@@ -26,7 +26,7 @@ from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
 from swarm.manager.core.scheduler.sample import take_sample
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes import holds, records
+from swarm.manager.core.volumes import anonymous, holds, records
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.autoscaling import most_replicas
@@ -97,7 +97,7 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
     for source in (*demand.volumes, *demand.folders):
         if source not in shared:
             search.locate_source(source)
-    search.locate_own(list(records.anonymous_records(view, task)))
+    search.locate_own(anonymous.mounted_by(view, task))
     affinity = search.affinity
     target = view.get_by_name(api.BackupTarget, backup_target_of(search.spec))
     if target is not None and not affinity.preferred_node_ids and len(nodes) > 1:
@@ -160,12 +160,8 @@ class _Search:
         return [
             row
             for row in records.records_written_by(view, task.service_name, task.slot)
-            if row.name == records.volume_name(view, task, source, self._node_of(row))
+            if row.name == records.volume_name(view, task, source, records.node_of(view, row))
         ]
-
-    def _node_of(self, row: api.VolumeRecord) -> api.Node:
-        removed = api.Node(id=row.node_id, description=api.NodeDescription(hostname=row.hostname))
-        return self.view.node(row.node_id) or removed
 
     def _exclude_abandoned(self, rows: _Records) -> None:
         for row in rows:
@@ -174,7 +170,9 @@ class _Search:
 
     def _locate_foreign(self, name: str, rows: _Records) -> None:
         """Apply rules 2 to 5 to a volume that the replica hasn't written to."""
-        allowed = [row for row in rows if self.demand.meets_constraints(self._node_of(row))]
+        allowed = [
+            row for row in rows if self.demand.meets_constraints(records.node_of(self.view, row))
+        ]
         with_data = list(filter(records.holds_data, allowed))
         if is_folder(name):
             # Unrelated services may mount the same path. Another service's folder therefore
@@ -309,5 +307,5 @@ def rejection_on(view: View, nodes: NodeSet, task: api.Task, node_id: str) -> Re
 def _names(view: View, task: api.Task, demand: Demand, info: NodeInfo) -> Collection[str]:
     """Return the volumes and folders that the task would mount on the node."""
     named = (records.volume_name(view, task, source, info.node) for source in demand.volumes)
-    anonymous = records.anonymous_records(view, task) if task.slot else ()
-    return {*filter(None, named), *demand.folders, *(row.name for row in anonymous)}
+    unnamed = anonymous.mounted_by(view, task)
+    return {*filter(None, named), *demand.folders, *(row.name for row in unnamed)}

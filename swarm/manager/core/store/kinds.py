@@ -16,6 +16,7 @@ from swarm.model.networks import dns_names_of, parse_subnet
 from swarm.model.reference import image_key
 from swarm.model.rejections import IMAGE_CONFLICT
 from swarm.model.stacks import stack_of
+from swarm.model.tasks import slot_key_of
 from swarm.model.updates import awaited_to_complete
 from swarm.model.volumes import is_local_volume
 
@@ -188,9 +189,21 @@ def by_writing_service(record: api.VolumeRecord) -> list[str]:
     return list(dict.fromkeys(writer.service_name for writer in record.writers))
 
 
+def owner_name_of(record: api.VolumeRecord) -> str:
+    """Return the name of an anonymous volume's service. In 0.2.0, only the writers had it."""
+    writers = (writer.service_name for writer in record.writers)
+    return record.service_id and (record.service_name or next(writers, ""))
+
+
 def by_owner(record: api.VolumeRecord) -> list[Hashable]:
-    """Index an anonymous volume under its service's id, and under that id with its slot."""
-    return [record.service_id, (record.service_id, record.slot)] if record.service_id else []
+    """Index an anonymous volume under its service's id and name, alone and in a SlotKey."""
+    owners = dict.fromkeys(filter(None, (record.service_id, owner_name_of(record))))
+    return [*owners, *(slot_key_of(owner, record.slot, record.node_id) for owner in owners)]
+
+
+def by_discarding_node(record: api.VolumeRecord) -> list[str]:
+    has_step = record.HasField("expiry") and record.expiry.phase != api.EXPIRY_PHASE_KEEPING
+    return [record.node_id] if has_step else []
 
 
 def by_transferred_volume(transfer: api.Transfer) -> Sequence[str]:
@@ -298,7 +311,15 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.VolumeRecord,
         api.TABLE_VOLUME_RECORD,
-        indexes=[by_volume_name, by_node, by_key_digest, by_writer, by_writing_service, by_owner],
+        indexes=[
+            by_volume_name,
+            by_node,
+            by_key_digest,
+            by_writer,
+            by_writing_service,
+            by_owner,
+            by_discarding_node,
+        ],
     ),
     Kind(api.Release, api.TABLE_RELEASE, indexes=[by_stack, by_revision]),
     Kind(api.Channel, api.TABLE_CHANNEL, names=lambda channel: [channel.name], hidden_field="url"),

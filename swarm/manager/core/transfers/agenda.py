@@ -1,4 +1,4 @@
-"""Track which transfers, backups and drains need a decision, and when."""
+"""Track which transfers, backups, expiries and drains need a decision, and when."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import RowKey, StoreChange, StoreObject, View
 from swarm.manager.core.store.kinds import (
     by_involved_node,
+    by_owner,
     by_phase,
     by_repository,
     by_writing_service,
 )
-from swarm.manager.core.transfers import backups, drains, phases
+from swarm.manager.core.transfers import backups, drains, expiry, phases
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.records import record_id
@@ -27,7 +28,7 @@ _DECISIONS_PER_PASS = 20
 
 
 class Agenda(Controller):
-    """Its items are transfers, volume records that may be due for a backup, and draining nodes.
+    """Its items are transfers, volume records that may expire or need a backup, and draining nodes.
 
     Its timers follow the wall clock.
     """
@@ -40,6 +41,8 @@ class Agenda(Controller):
 
     def start(self, view: View) -> None:
         self._mark_transfers(view.rows(api.Transfer))
+        rows = view.rows(api.VolumeRecord)
+        self._mark_records(r for r in rows if r.service_id and view.service(r.service_id) is None)
 
     def load_row(self, row: StoreObject, view: View, _now: float) -> None:
         if isinstance(row, api.Service):
@@ -52,15 +55,19 @@ class Agenda(Controller):
             case api.Transfer():
                 self._track_transfer(row, view)
             case api.VolumeRecord():
-                self._dirty[api.TABLE_VOLUME_RECORD, row.id] = None
+                self._mark_records([row])
                 self._mark_transfers(transfers_of(view, row.name))
                 self._track_node(row.node_id, view)
             case api.Service():
                 self._track_service(row, view)
+                for owner in (row.id, row.name) if None in (change.old, change.new) else ():
+                    self._mark_records(view.find(api.VolumeRecord, by_owner, owner))
             case api.Task() if row.volumes or row.status.data:
                 self._track_node(row.node_id, view)
             case api.Node():
                 self._track_node(row.id, view)
+                keys = expiry.answered_record_ids(row)
+                self._mark_records(filter(None, (view.get(api.VolumeRecord, key) for key in keys)))
                 if row.role == api.NODE_ROLE_MANAGER:
                     self._mark_waiting(view)
             case api.Member():
@@ -73,6 +80,8 @@ class Agenda(Controller):
     def retry_row(self, row: StoreObject, view: View) -> None:
         if isinstance(row, api.Transfer):
             self._track_transfer(row, view)
+        elif isinstance(row, api.VolumeRecord):
+            self._mark_records([row])
 
     def _track_transfer(self, transfer: api.Transfer, view: View) -> None:
         self._mark_transfers([transfer])
@@ -103,8 +112,10 @@ class Agenda(Controller):
 
     def _track_service(self, service: api.Service, view: View) -> None:
         if backup_target_of(view.current_spec(service.id)):
-            written = view.find(api.VolumeRecord, by_writing_service, service.name)
-            self._dirty |= {(api.TABLE_VOLUME_RECORD, row.id): None for row in written}
+            self._mark_records(view.find(api.VolumeRecord, by_writing_service, service.name))
+
+    def _mark_records(self, rows: Iterable[api.VolumeRecord]) -> None:
+        self._dirty |= {(api.TABLE_VOLUME_RECORD, row.id): None for row in rows}
 
     def _track_node(self, node_id: str, view: View) -> None:
         self._mark_transfers(view.find(api.Transfer, by_involved_node, node_id))
@@ -125,4 +136,4 @@ def _decide_on(ctx: PassContext, table: api.Table.ValueType, key: str) -> int | 
         return phases.advance_transfer(ctx, key)
     if table == api.TABLE_NODE:
         return drains.move_next_group(ctx, key)
-    return backups.start_if_due(ctx, key)
+    return expiry.advance_expiry(ctx, key) or backups.start_if_due(ctx, key)

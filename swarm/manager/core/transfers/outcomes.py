@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.store import Draft
-from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes import anonymous, records
 from swarm.model.limits import TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
 from swarm.model.transfers import is_copy
@@ -114,15 +114,11 @@ def _succeed_record(
 ) -> api.VolumeRecord:
     """Return the record of an installed volume. It inherits the writers of the one it replaces."""
     new = records.new_record(name, node)
-    if old is None:
-        # A replica finds its anonymous volume only by the owner.
-        owner = next((row for row in records.records_named(draft, name) if row.service_id), new)
-        new.service_id, new.slot = owner.service_id, owner.slot
-    else:
-        new.service_id, new.slot, new.adopted = old.service_id, old.slot, old.adopted
+    anonymous.copy_owner(draft, new)
+    if old is not None:
+        new.adopted, new.lineage, new.written_at_ns = old.adopted, old.lineage, old.written_at_ns
         new.backup.CopyFrom(old.backup)
-        for writer in old.writers:
-            new.writers.add(service_name=writer.service_name, slot=writer.slot)
+        new.writers.extend(copy_with(writer, only_task_id="") for writer in old.writers)
     new.created = True
     new.adopted |= not new.writers
     return new

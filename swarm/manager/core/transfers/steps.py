@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.transfers.expiry import discard_steps
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import (
     Group,
@@ -41,8 +42,9 @@ def steps_of(view: View, transfer: api.Transfer) -> list[NodeStep]:
 def steps_of_node(view: View, node_id: str) -> api.VolumeSteps:
     """Return all that a node has to do now. The result holds secrets."""
     transfers = sorted(view.find(api.Transfer, by_involved_node, node_id), key=lambda row: row.id)
+    steps = [step for row in transfers for at, step in steps_of(view, row) if at == node_id]
     return api.VolumeSteps(
-        steps=[step for row in transfers for at, step in steps_of(view, row) if at == node_id],
+        steps=[*steps, *discard_steps(view, node_id)],
         transfer_ids=[row.id for row in transfers if not has_ended(row)],
     )
 

@@ -8,6 +8,7 @@ from swarm.manager.core import errors
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.root_rotation import manager_ids
 from swarm.manager.core.store import View, precondition
+from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
 from swarm.manager.core.validate import objects, volume_choices
 from swarm.manager.core.validate.annotations import check_labels
@@ -166,7 +167,9 @@ def _find_data(view: View, node_id: str) -> list[api.VolumeRecord]:
 
 def _is_irreplaceable(view: View, record: api.VolumeRecord) -> bool:
     """Return False if nobody wrote to the volume, or a global service has one on other nodes."""
-    written = (row for row in records.records_named(view, record.name) if row.writers)
+    siblings = view.find(api.VolumeRecord, by_owner, record.service_id)
+    rows = siblings or records.records_named(view, record.name)
+    written = (row for row in rows if row.writers and row.target == record.target)
     return records.holds_data(record) or [row.id for row in islice(written, 2)] == [record.id]
 
 

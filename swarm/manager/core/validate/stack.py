@@ -31,6 +31,7 @@ from swarm.manager.core.validate import (
     secrets_configs,
     service,
     stack_versions,
+    volume_writers,
 )
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
@@ -68,14 +69,13 @@ def deploy(
     specs = [_of_stack(spec, request.name) for spec in request.services]
     if request.HasField("check_index"):
         work.check_index(request.check_index)
+    orphans = _find_orphans(view, request)
     if request.prune:
         # Remove old services first, because a renamed service may need their ports.
-        wanted = {spec.annotations.name for spec in specs}
-        unselected = set(request.unselected_services)
-        for old in services_of(view, request.name):
-            is_unselected = short_name(request.name, old.name) in unselected
-            if not (old.name in wanted or is_unselected or _is_running_one_off(view, old)):
-                work.remove_service(old)
+        for old in orphans:
+            work.remove_service(old)
+    else:
+        volume_writers.check_not_renamed(view, specs, orphans)
     work.prepare_endpoints(specs)
     for spec in specs:
         name = spec.annotations.name
@@ -88,6 +88,18 @@ def deploy(
     work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == api.TABLE_SERVICE else -1)
     _check_dependencies(work.draft, request.name, specs)
     return work.to_transaction(), work.done
+
+
+def _find_orphans(view: View, request: api.DeployStackRequest) -> list[api.Service]:
+    """Return the stack's services that are no longer in its Compose file."""
+    wanted = {spec.annotations.name for spec in request.services}
+    unselected = set(request.unselected_services)
+    return [
+        old
+        for old in services_of(view, request.name)
+        if old.name not in wanted and short_name(request.name, old.name) not in unselected
+        if not _is_running_one_off(view, old)
+    ]
 
 
 def _check_unique(specs: Sequence[api.ServiceSpec]) -> None:

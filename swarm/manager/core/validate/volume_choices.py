@@ -5,17 +5,17 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.store.objects import replacement_of, wrap
 from swarm.manager.core.validate import resolve
-from swarm.manager.core.volumes import records
+from swarm.manager.core.validate.visible_data import consent_of
+from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_conflict, has_ended
 from swarm.model.units import join_names
-from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
+from swarm.model.volumes import PREFIX_MIN, describe_volume, is_anonymous_name, is_folder
 
-# A prefix of an anonymous volume's name must have at least this many characters.
-_PREFIX_MIN = 6
 _NAMES_MAX = 100
 # A message lists at most this many volumes, and this many writers of each.
 _SHOWN_MAX = 5
@@ -34,6 +34,8 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
     names = dict.fromkeys(full_name(view, reference) for reference in request.names)
     _check_untouched(view, names)
     rows = [row for name in names for row in _changed_records(view, name, request)]
+    if not rows and request.service:
+        raise FailedPrecondition(f"No service {request.service} has data there. Check the names.")
     if not rows:
         state = "abandoned" if request.action == api.VOLUME_ACTION_ABANDON else "in use"
         raise FailedPrecondition(f"Nothing changes, because the data is already {state}.")
@@ -59,17 +61,10 @@ def _changed_records(
     view: View, name: str, request: api.ChooseVolumesRequest
 ) -> Iterator[api.VolumeRecord]:
     stored = list(records.records_named(view, name))
-    # A replica finds the copies of its anonymous volume by their owner.
-    owner = next((row for row in stored if row.service_id), api.VolumeRecord())
-    unrecorded = [
-        copy_with(
-            records.new_record(name, node),
-            adopted=True,
-            service_id=owner.service_id,
-            slot=owner.slot,
-        )
-        for node in records.find_unrecorded(view, name)
-    ]
+    unrecorded = [records.new_record(name, node) for node in records.find_unrecorded(view, name)]
+    for row in unrecorded:
+        row.adopted = True
+        anonymous.copy_owner(view, row)
     rows = [*stored, *unrecorded]
     if is_folder(name) and request.action == api.VOLUME_ACTION_CHOOSE:
         # Nodes don't report their folders, so take the user's word for it.
@@ -84,7 +79,10 @@ def _changed_records(
     named = {find_on_node(view, rows, reference).id for reference in request.nodes}
     for row in rows:
         is_named = row.id in named or not named
-        if request.action == api.VOLUME_ACTION_UNDO:
+        if request.service:
+            if is_named and request.service in by_writing_service(row) and not row.abandoned:
+                yield _with_consent(view, row, request)
+        elif request.action == api.VOLUME_ACTION_UNDO:
             if is_named and row.abandoned:
                 yield copy_with(row, abandoned=False)
         elif request.action == api.VOLUME_ACTION_ABANDON:
@@ -99,15 +97,30 @@ def _changed_records(
             yield copy_with(row, abandoned=True)
 
 
+def _with_consent(
+    view: View, row: api.VolumeRecord, request: api.ChooseVolumesRequest
+) -> api.VolumeRecord:
+    """Return a record that allows or forbids the service's next change to hide the data."""
+    record, agrees = copy_with(row), request.action == api.VOLUME_ACTION_ABANDON
+    for writer in record.writers:
+        if writer.service_name == request.service:
+            writer.may_leave_after = consent_of(view, request.service) if agrees else ""
+    return record
+
+
 def full_name(view: View, reference: str) -> str:
-    """Complete the name of an anonymous volume. Return any other name without a trailing slash."""
+    """Resolve an anonymous volume's alias or first digits. Only strip other names of a last "/"."""
     name = reference.rstrip("/") or reference
-    if len(name) < _PREFIX_MIN or records.records_named(view, name):
+    if records.records_named(view, name):
         return name
-    keys = view.ids_with_prefix(api.TABLE_VOLUME_RECORD, name, _NAMES_MAX)
+    is_prefix = len(name) >= PREFIX_MIN
+    keys = view.ids_with_prefix(api.TABLE_VOLUME_RECORD, name, _NAMES_MAX) if is_prefix else ()
     found = {full for key in keys if is_anonymous_name(full := key.partition("@")[0])}
+    found |= anonymous.find_by_alias(view, name)
     if len(found) > 1:
-        raise InvalidRequest(f"{len(found)} volumes begin with {name}. Type more of the name.")
+        raise InvalidRequest(
+            f"{len(found)} volumes match {name}. Use a full name from `swarmctl volume inspect`."
+        )
     return found.pop() if found else name
 
 

@@ -5,17 +5,19 @@ Anonymous volumes aren't named in any spec, so each node reports which replica t
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cache, partial
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from functools import cache
 from itertools import chain
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View, is_down
+from swarm.manager.core.store.kinds import owner_name_of
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
@@ -23,6 +25,7 @@ from swarm.model.messages import copy_with
 from swarm.model.rejections import volume_in_use_message
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
 from swarm.model.transfers import describe_conflict, has_ended, kind_name
+from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import VOLUME_NAME, is_folder, is_named_volume
 
 # An unclosed placeholder extends to the end. Otherwise the search would restart at every "{{".
@@ -134,12 +137,24 @@ def _with_record(
 ) -> api.Volume:
     transfers = find_transfers(view, [volume.name], volume.node_id)
     remarks = ["abandoned" if record.abandoned else "", status, *map(_describe_state, transfers)]
+    remarks.append(_describe_expiry(record))
     shown = copy_with(volume, status=", ".join(filter(None, remarks)))
+    owner = anonymous.owner_of(view, record)
+    shown.alias = anonymous.alias_of(view, record.name) if record.target else ""
+    shown.service_name = owner.name if owner else owner_name_of(record)
+    shown.stack = record.stack
     shown.is_abandoned = record.abandoned
     shown.ClearField("backup")
     if record.backup.attempted_at_ns:
         shown.backup.CopyFrom(record.backup)
     return shown
+
+
+def _describe_expiry(record: api.VolumeRecord) -> str:
+    if not record.expiry.at_ns:
+        return "service was removed" if record.HasField("expiry") else ""
+    until = datetime.fromtimestamp(record.expiry.at_ns // NS_PER_SECOND, UTC)
+    return f"kept until {until:%Y-%m-%d %H:%M} UTC"
 
 
 def _describe_state(transfer: api.Transfer) -> str:
@@ -246,21 +261,28 @@ class NeededVolumes:
     def __init__(self, view: View) -> None:
         self._view = view
         self._named = referenced_names(view)
-        self._anonymous: dict[str, dict[str, api.NodeVolume]] = {}
+        self._find_anonymous = _anonymous_finder(view)
 
     def has(self, node_id: str, name: str) -> bool:
-        if node_id not in self._anonymous:
-            self._anonymous[node_id] = _anonymous_volumes(self._view, node_id)
-        volume = self._anonymous[node_id].get(name)
-        has_owner = volume is not None and self._view.service(volume.service_id) is not None
+        has_owner = anonymous.owner_of(self._view, self._find_anonymous(node_id, name)) is not None
         return has_owner or name in self._named or bool(find_transfers(self._view, [name], node_id))
 
 
-def _anonymous_volumes(view: View, node_id: str) -> dict[str, api.NodeVolume]:
-    """Return the node's anonymous volumes, keyed by name."""
-    node = view.node(node_id)
-    volumes = node.description.volumes if node is not None else ()
-    return {volume.name: volume for volume in volumes if volume.service_id}
+def _anonymous_finder(view: View) -> Callable[[str, str], api.VolumeRecord]:
+    """Return a function that finds a node's volume with its owner, even before it is recorded."""
+
+    @cache
+    def reported_on(node_id: str) -> dict[str, api.NodeVolume]:
+        return {one.name: one for one in (view.node(node_id) or api.Node()).description.volumes}
+
+    def find(node_id: str, name: str) -> api.VolumeRecord:
+        record = records.get_record(view, name, node_id)
+        if record is not None and record.service_id:
+            return record
+        volume = reported_on(node_id).get(name, api.NodeVolume())
+        return api.VolumeRecord(name=name, service_id=volume.service_id, slot=volume.slot)
+
+    return find
 
 
 def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
@@ -274,29 +296,30 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
                 raise FailedPrecondition(describe_conflict(transfer))
     all_node_ids = dict.fromkeys(chain(*nodes_by_name.values()))
     users_by_name = _users_by_name(view, nodes_by_name, all_node_ids)
-    anonymous_volumes_of = cache(partial(_anonymous_volumes, view))
+    find_anonymous = _anonymous_finder(view)
     for name, node_ids in nodes_by_name.items():
-        found = (anonymous_volumes_of(node_id).get(name) for node_id in node_ids)
-        anonymous = next(filter(None, found), None)
         users = [*_users_on_nodes(users_by_name[name], node_ids)]
-        if anonymous is not None:
-            users += _users_of_slot(view, anonymous, node_ids)
+        for node_id in node_ids:
+            users += _users_of_slot(view, find_anonymous(node_id, name), node_id)
         if users:
-            raise FailedPrecondition(volume_in_use_message(name, users))
+            alias = anonymous.alias_of(view, name)
+            raise FailedPrecondition(volume_in_use_message(alias, [*dict.fromkeys(users)]))
 
 
-def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]) -> Iterator[str]:
+def _users_of_slot(view: View, record: api.VolumeRecord, node_id: str) -> Iterator[str]:
     """Yield the ids of the tasks that use an anonymous volume.
 
     If the volume's service has no active tasks, yield "service NAME" instead.
     """
-    places = dict.fromkeys(("", *node_ids))
-    for slot in dict.fromkeys(slot_key_of(volume.service_id, volume.slot, at) for at in places):
-        for task in view.tasks_of_slot(*slot):
-            if _is_active(task) and task.node_id in places:
-                yield task.id
-    service = view.service(volume.service_id)
-    if service is not None and _is_stopped(view, service):
+    service = anonymous.owner_of(view, record)
+    service_id = service.id if service else record.service_id
+    for task in view.tasks_of_slot(*slot_key_of(service_id, record.slot, node_id)):
+        spec = view.spec(service_id, task.revision) or api.ServiceSpec()
+        is_here = _is_active(task) and task.node_id in ("", node_id)
+        if is_here and not anonymous.is_covered(record, spec):
+            yield task.id
+    is_covered = anonymous.is_covered(record, view.current_spec(service_id))
+    if service is not None and _is_stopped(view, service) and not is_covered:
         yield f"service {service.name}"
 
 

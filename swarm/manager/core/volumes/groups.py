@@ -14,7 +14,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_mounted_volume, by_writing_service
-from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes import anonymous, records
 from swarm.model.modes import is_per_node
 from swarm.model.settings import BACKUP, SHARED_VOLUMES, has_snapshot_settings
 from swarm.model.tasks import data_of, is_terminal
@@ -95,8 +95,9 @@ def mounted_by(view: View, replica: Replica, node: api.Node) -> dict[str, api.Mo
         if is_local_volume(mount) and mount.source not in shared
         if (name := records.volume_name(view, task, mount.source, node))
     }
-    anonymous = (row for row in records.anonymous_records(view, task) if row.node_id == node.id)
-    return mounts | {row.name: api.Mount() for row in anonymous}
+    task.node_id = node.id
+    unnamed = (row for row in anonymous.mounted_by(view, task) if row.node_id == node.id)
+    return mounts | {row.name: api.Mount() for row in unnamed}
 
 
 def find_users(view: View, names: Iterable[str], node_id: str) -> list[api.Task]:

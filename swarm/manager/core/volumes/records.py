@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from swarm import api
-from swarm.manager.core.store import Draft, View
+from swarm.manager.core.store import Draft, View, revision_id
 from swarm.manager.core.store.kinds import (
     by_mounted_volume,
     by_node,
-    by_owner,
     by_reported_volume,
     by_volume_name,
     by_writer,
 )
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.volumes import anonymous
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.model.limits import VOLUME_WRITERS_MAX
 from swarm.model.messages import copy_with
@@ -57,9 +57,10 @@ def records_written_by(view: View, service_name: str, slot: int) -> Collection[a
     return view.find(api.VolumeRecord, by_writer, (service_name, slot))
 
 
-def anonymous_records(view: View, task: api.Task) -> Collection[api.VolumeRecord]:
-    """Return the records of the anonymous volumes that belong to the task's replica."""
-    return view.find(api.VolumeRecord, by_owner, (task.service_id, task.slot))
+def node_of(view: View, record: api.VolumeRecord) -> api.Node:
+    """Return the record's node, or what is known of it if it was removed."""
+    known = api.NodeDescription(hostname=record.hostname)
+    return view.node(record.node_id) or api.Node(id=record.node_id, description=known)
 
 
 def active_on_node(view: View, node_id: str) -> list[api.VolumeRecord]:
@@ -119,7 +120,7 @@ def find_abandoned(view: View, task: api.Task) -> str:
 
 def has_unnamed_data(view: View, service_id: str, folders: Iterable[str]) -> bool:
     """Return True if the service has anonymous volumes, or one of the folders is recorded."""
-    has_anonymous = bool(view.find(api.VolumeRecord, by_owner, service_id))
+    has_anonymous = any(anonymous.owned_by(view, view.service(service_id) or api.Service()))
     return has_anonymous or any(records_named(view, folder) for folder in folders)
 
 
@@ -187,31 +188,39 @@ def record_assignment(draft: Draft, task: api.Task, sources: Sequence[str], node
     task has started. `sources` are the local volumes that the task's spec names.
     """
     spec = draft.spec(task.service_id, task.revision) or api.ServiceSpec()
-    writable = writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_VOLUME)
+    written = {one.source: one.target for one in spec.task.container.mounts if not one.read_only}
     shared = shared_sources(draft, task.service_id)
     for source in sources:
         name = volume_name(draft, task, source, node) if source not in shared else None
         if name:
-            _record_mount(draft, task, name, node, is_writable=source in writable)
-    for record in anonymous_records(draft, task):
-        if record.node_id == node.id:
-            task.volumes.add(name=record.name, writable=True, must_exist=record.created)
+            _record_mount(draft, task, name, node, written.get(source))
+    # A replica keeps its anonymous volume's name even on a node that has no copy of it yet.
+    for row in {row.name: row for row in anonymous.mounted_by(draft, task)}.values():
+        volume = task.volumes.add(name=row.name, writable=True)
+        volume.service_id, volume.target = row.service_id, row.target
+        if (old := get_record(draft, row.name, node.id)) is not None:
+            record = copy_with(old)
+            anonymous.cancel_expiry(record)
+            volume.must_exist = record.created and bool(task.slot)
+            if record != old:
+                draft.replace(record)
 
 
 def _record_mount(
-    draft: Draft, task: api.Task, name: str, node: api.Node, *, is_writable: bool
+    draft: Draft, task: api.Task, name: str, node: api.Node, written_at: str | None
 ) -> None:
     old = get_record(draft, name, node.id)
     must_exist = old is not None and old.created and holds_data(old) and not old.abandoned
-    task.volumes.add(name=name, writable=is_writable, must_exist=must_exist)
+    task.volumes.add(name=name, writable=written_at is not None, must_exist=must_exist)
     is_unrecorded = old is None and is_reported(node, name)
     if not task.slot and (is_unrecorded or (old is not None and old.abandoned)):
         return  # A global task uses whatever its node has. Only a user decides if that is data.
     record = reopen_record(old, name, node)
     # An anonymous volume that a spec names must outlive the service that created it.
     record.adopted |= is_unrecorded or bool(record.service_id)
-    if is_writable:
-        add_writer(record, task, is_certain=False)
+    anonymous.cancel_expiry(record)
+    if written_at is not None:
+        add_writer(record, task, is_certain=False).target = written_at
     # Write even an unchanged record, so that a concurrent `abandon` or `rm` conflicts with it.
     (draft.create if old is None else draft.replace)(record)
 
@@ -233,13 +242,19 @@ def as_empty(record: api.VolumeRecord) -> api.VolumeRecord:
     return empty
 
 
-def add_writer(record: api.VolumeRecord, task: api.Task, *, is_certain: bool) -> None:
+def add_writer(record: api.VolumeRecord, task: api.Task, *, is_certain: bool) -> api.VolumeWriter:
     """Make the task's replica the newest writer. `is_certain` is True if the task has started."""
     replica = (task.service_name, task.slot)
     others = [copy_with(w) for w in record.writers if (w.service_name, w.slot) != replica]
     is_only = len(others) == len(record.writers) and not is_certain
+    # A user's consent to leave the data outlasts restarts, but not a change of the spec.
+    consent = revision_id(task.service_id, task.revision)
+    may_leave = any(writer.may_leave_after == consent for writer in record.writers)
     del record.writers[:]
     record.writers.extend(others[1 - VOLUME_WRITERS_MAX :])
-    record.writers.add(
-        service_name=task.service_name, slot=task.slot, only_task_id=task.id if is_only else ""
+    return record.writers.add(
+        service_name=task.service_name,
+        slot=task.slot,
+        only_task_id=task.id if is_only else "",
+        may_leave_after=consent if may_leave else "",
     )

@@ -48,7 +48,7 @@ from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
 from swarm.worker.runtime.docker.subpaths import Subpaths
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
-from swarm.worker.runtime.mounts import container_mounts, volume_names
+from swarm.worker.runtime.mounts import container_mounts, volume_names, volume_targets
 from swarm.worker.runtime.oci.cgroup import default_pids_limit
 from swarm.worker.runtime.pauses import Freezer, PauseFailed, Pauses, between_pauses
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
@@ -191,7 +191,7 @@ class DockerRuntime(port.Runtime):
         async with engine_errors("connect Docker to the node's router"):
             return await self._networks.use_router(links, engine_url(self._host))
 
-    async def prepare(self, run: port.TaskRun) -> Sequence[str]:
+    async def prepare(self, run: port.TaskRun) -> dict[str, str]:
         files = await finish_in_thread(self._files.write, run.task_id, run.files)
         image = run.container.image
         if is_demo(image):
@@ -215,8 +215,8 @@ class DockerRuntime(port.Runtime):
 
     async def _ensure_created(
         self, run: port.TaskRun, files: Sequence[MountedFile], image: str
-    ) -> Sequence[str]:
-        """Create or adopt the task's container, and return the names of its volumes.
+    ) -> dict[str, str]:
+        """Create or adopt the task's container, and return its volumes' paths by name.
 
         Raise DockerError if Docker refuses.
         """
@@ -245,7 +245,7 @@ class DockerRuntime(port.Runtime):
         await self._check_image(shown["Id"], self._container_ids[run.task_id])
         if any(mount.type == api.MOUNT_TYPE_VOLUME for mount in mounts):
             await DockerContents(self._docker, self._container_ids[run.task_id]).check_dev_null()
-        return volume_names(mounts)
+        return volume_targets(mounts)
 
     async def _build_config(
         self, run: port.TaskRun, files: Sequence[MountedFile], image: str

@@ -19,7 +19,7 @@ import shutil
 import signal
 import socket
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, Self, TypedDict
 
@@ -102,10 +102,10 @@ class ProcessRuntime(MonitoredRuntime):
             raise RuntimeFailed(f"cannot start a process: {error}") from None
         return ""
 
-    async def prepare(self, run: TaskRun) -> Sequence[str]:
+    async def prepare(self, run: TaskRun) -> dict[str, str]:
         task = self.task_dir(run.task_id)
         if task.read_run() is not None:
-            return ()
+            return {}
         content = _run_record(run)
         try:
             (task.path / "work").mkdir(parents=True, exist_ok=True)
@@ -116,7 +116,7 @@ class ProcessRuntime(MonitoredRuntime):
             task.write_run(content)
         except OSError as error:
             raise RuntimeFailed(f"cannot write {error.filename}: {error.strerror}") from None
-        return ()
+        return {}
 
     def _write_files(self, run: TaskRun, user: User | None) -> list[str]:
         """Write the task's secrets and configs to files.

@@ -199,9 +199,6 @@ class World:
         return events.OutsideWritersFound(effect.task_id, dict(self.outside_writer_by_volume))
 
     def _do_ListVolumes(self, effect: effects.ListVolumes) -> events.Event:
-        for name in effect.remove:
-            if name not in self.containers:
-                self.volumes.pop(name, None)
         return events.VolumesListed(list(self.volumes.values()))
 
     def _do_Start(self, effect: effects.Start) -> events.Event:
@@ -347,7 +344,6 @@ class World:
         self,
         tasks: Sequence[api.Task] = (),
         removed: Sequence[str] = (),
-        removed_services: Sequence[str] = (),
     ) -> None:
         self.manager.revision += 1
         self.receive(
@@ -356,7 +352,6 @@ class World:
                 store_version=self.manager.revision,
                 tasks=tasks,
                 removed_task_ids=removed,
-                removed_service_ids=removed_services,
                 revisions=self.manager.revisions.values(),
             )
         )

@@ -1,4 +1,4 @@
-"""Tests of how an agent reports its volumes and deletes anonymous ones."""
+"""Tests of how an agent reports its volumes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.core import effects, events
-from swarm.worker.core.volumes import REMOVED_SERVICE, SCAN_MAX_S, SCAN_S
+from swarm.worker.core.volumes import SCAN_MAX_S, SCAN_S
 
 BY_HAND = api.NodeVolume(name="by-hand")
 
@@ -101,38 +101,3 @@ def test_slow_volume_scans_run_less_often(world):
     assert len(world.of(effects.ListVolumes)) == looks
     world.pass_time(2)
     assert len(world.of(effects.ListVolumes)) == looks + 1
-
-
-def test_removed_service_loses_its_unused_anonymous_volumes(world):
-    world.assign("t1")
-    world.assign("t2")
-    world.pass_time(1)
-    world.held = {effects.Stop}
-    world.want("t1", api.TASK_STATE_SHUTDOWN)
-    world.send_change(removed=["t1"], removed_services=["svc-t1"])
-    world.pass_time(2 * SCAN_S)
-    assert reported(world) == ["t1", "t2"]
-    world.release(effects.Stop)
-    world.pass_time(0.5)
-    assert reported(world) == ["t2"]
-    looks = len(world.of(effects.ListVolumes))
-    world.withdraw("t2")
-    world.pass_time(1)
-    assert reported(world) == ["t2"], "its service is there, scaled to none"
-    assert len(world.of(effects.ListVolumes)) <= looks + 1
-
-
-def test_volume_deletion_resumes_after_agent_restart(world):
-    world.assign("t1")
-    world.pass_time(1)
-    world.held = {effects.Stop, effects.ListVolumes}
-    world.send_change(removed=["t1"], removed_services=["svc-t1"])
-    world.pass_time(1)
-    world.crash()
-    world.manager.tasks.clear()
-    world.held = set()
-    world.start()
-    world.pass_time(1)
-    assert reported(world) == []
-    assert not world.volumes
-    assert not [kind for kind, _ in world.rows if kind == REMOVED_SERVICE]

@@ -55,6 +55,17 @@ def test_equivalent_target_paths_get_the_same_volume() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("declared", "expected"),
+    [("/a/b", ["/a/b"]), ("/a", ["/a", "/a/b"]), ("/a/b/c", ["/a/b"]), ("/a/bc", ["/a/bc"])],
+)
+def test_new_image_puts_no_empty_volume_over_the_data(declared: str, expected: list[str]) -> None:
+    run = a_run(anonymous_volumes=(api.TaskVolume(name="old", service_id="gone", target="/a/b"),))
+    mounts = container_mounts(run, {"Volumes": {declared: {}}})
+    assert [mount.target for mount in mounts] == expected
+    assert all((mount.source == "old") == (mount.target == "/a/b") for mount in mounts)
+
+
 def test_global_service_volumes_differ_by_node() -> None:
     run = a_run(slot=0)
     assert only_name(run, node="/a") != only_name(run, node="/b")

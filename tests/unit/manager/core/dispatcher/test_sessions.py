@@ -380,28 +380,16 @@ def test_flush_yields_when_many_agents_connect_together(manager, monkeypatch):
     assert [turn.more for turn in turns] == [True, True, False, False]
 
 
-def report_volumes(manager, *service_ids):
-    volumes = [api.NodeVolume(name=key, service_id=key, slot=1) for key in service_ids]
-    node = manager.store.node("a")
-    changed = api.Node()
-    changed.CopyFrom(node)
-    changed.description.ClearField("volumes")
-    changed.description.volumes.extend(volumes)
-    manager.write(lambda draft: draft.replace(changed))
-
-
-def test_service_removal_reaches_nodes_with_its_volumes(opened):
-    opened.open(node="b", session="other")
-    opened.flush("other")
-    report_volumes(opened, "web", "db")
-    opened.later()
-    opened.write(lambda draft: draft.delete(api.TABLE_SERVICE, "web"))
-    assert opened.later()["assignments"].removed_service_ids == ["web"]
-    opened.write(lambda draft: draft.delete(api.TABLE_TASK, "t1"))
-    assert opened.later()["assignments"].removed_service_ids == ["web"], "once its task is gone"
-    report_volumes(opened, "db")
-    opened.write(lambda draft: draft.delete(api.TABLE_SERVICE, "db"))
-    assert not opened.later("other").get("assignments", api.Assignments()).removed_service_ids
+def test_expiry_reaches_the_volumes_node_and_is_withdrawn(opened):
+    record = api.VolumeRecord(id="v@a", name="v", node_id="a")
+    record.expiry.incarnation = opened.store.incarnation
+    opened.write(lambda draft: draft.create(record))
+    (step,) = opened.later()["assignments"].volume_steps.steps
+    assert (step.volumes, step.discard.only_if_empty) == (["v"], True)
+    opened.write(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, record.id))
+    assignments = opened.later()["assignments"]
+    assert assignments.HasField("volume_steps")
+    assert not assignments.volume_steps.steps
 
 
 def test_status_is_kept_while_the_store_may_lack_its_task(manager):

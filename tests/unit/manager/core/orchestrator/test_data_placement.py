@@ -406,15 +406,13 @@ def test_anonymous_volume_outlives_its_service_if_it_is_named(cluster) -> None:
     assert node_of(cluster, "heir") == home
 
 
-def test_anonymous_volume_is_abandoned_by_prefix_and_removed(cluster) -> None:
+def test_anonymous_volume_is_abandoned_by_prefix(cluster) -> None:
     cluster.unnamed_data["db"] = [ANONYMOUS]
     home = start(cluster, "db", cluster.spec(1))
     lose(cluster, home)
     assert f"volume {ANONYMOUS[:12]} is on {home}" in cluster.pending("db")
     choose(cluster, ABANDON, volume=ANONYMOUS[:12])
     assert node_of(cluster, "db") != home
-    remove(cluster, "db")
-    assert not cluster.store.rows(api.VolumeRecord)
 
 
 def test_task_leaves_volume_abandoned_during_its_assignment(cluster) -> None:

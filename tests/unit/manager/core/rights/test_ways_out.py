@@ -6,7 +6,7 @@ from google.protobuf.descriptor import Descriptor
 from swarm import api
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.manager.core.planning.plan import plan
-from swarm.manager.core.rights import specs
+from swarm.manager.core.rights import check_transaction, specs, user_of
 from swarm.manager.core.validate import (
     images,
     networks,
@@ -132,17 +132,22 @@ def test_each_way_out_gets_one_refusal_on_every_path(cluster: StacksWithUsers) -
         assert words in message
 
 
+def check_allowed(cluster: StacksWithUsers, caller: api.Caller, text: str) -> None:
+    build = update(cluster, spec_of("shop_web", text))
+    check_transaction(cluster.store, user_of(cluster.store, caller), build())
+
+
 def test_host_access_lifts_only_the_rules_about_nodes(cluster: StacksWithUsers) -> None:
     trusted = cluster.add_user("ops", stacks=["shop"], networks=["proxy"], host_access=True)
     for text in NEEDS_HOST_ACCESS:
-        cluster.write(trusted, update(cluster, spec_of("shop_web", text)))
+        check_allowed(cluster, trusted, text)
     for text in ALWAYS_REFUSED:
         refusal(cluster, update(cluster, spec_of("shop_web", text)), trusted)
 
 
 def test_harmless_settings_are_allowed(cluster: StacksWithUsers) -> None:
     for text in ALLOWED:
-        cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", text))
+        check_allowed(cluster, cluster.deployer, text)
     cluster.deploy(cluster.deployer, "pr-7", spec_of("pr-7_web"))
     cluster.write(cluster.deployer, lambda: stack.remove(cluster.store, "shop", "")[0])
 

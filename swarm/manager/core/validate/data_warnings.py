@@ -1,0 +1,64 @@
+"""Tell a user what a finished transaction does to the data and the secrets of services."""
+
+from collections.abc import Iterable, Iterator
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_owner
+from swarm.manager.core.validate.visible_data import find_hidden_data, new_revisions
+from swarm.manager.core.volumes import anonymous
+from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.model.units import join_names
+
+
+def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
+    """Return the warnings for a transaction that hasn't been applied yet."""
+    revisions = new_revisions(transaction)
+    return [
+        *dict.fromkeys(one.text for one in find_hidden_data(view, transaction)),
+        *_describe_kept(view, transaction),
+        *(text for row in revisions for text in _describe_inherited(view, row)),
+        *(text for row in revisions for text in _describe_older_secrets(view, row)),
+    ]
+
+
+def _name_all(view: View, rows: Iterable[api.VolumeRecord]) -> str:
+    names = {row.name for row in rows if not (row.abandoned or row.is_temporary)}
+    return join_names(sorted({alias_of(view, name) for name in names}))
+
+
+def _describe_kept(view: View, transaction: api.Transaction) -> Iterator[str]:
+    deleted = (change.delete for change in transaction.changes if change.HasField("delete"))
+    services = (view.service(one.id) for one in deleted if one.table == api.TABLE_SERVICE)
+    rows = (row for service in filter(None, services) for row in anonymous.owned_by(view, service))
+    if names := _name_all(view, (row for row in rows if not row.adopted)):
+        yield (
+            f"The data in these anonymous volumes is kept for {anonymous.KEEP_DAYS} days: {names}. "
+            "A service of the same name gets it back. `swarmctl volume create --from` copies it."
+        )
+
+
+def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
+    name, spec = row.spec.annotations.name, row.spec
+    left = () if view.service(row.service_id) else view.find(api.VolumeRecord, by_owner, name)
+    rows = (one for one in left if anonymous.inherits(view, spec, one))
+    if names := _name_all(view, (one for one in rows if not anonymous.is_covered(one, spec))):
+        yield (
+            f"Service {name} gets back the data in {names}. To start empty, remove the service, "
+            "and then the volume with `swarmctl volume rm`."
+        )
+
+
+def _describe_older_secrets(view: View, row: api.ServiceRevision) -> Iterator[str]:
+    """Yield a warning for each secret that replaces a newer one, as it does in a rollback."""
+    wanted = row.spec.task.container.secrets
+    present = view.current_spec(row.service_id).task.container.secrets if wanted else ()
+    secret_by_file = {one.file.name: view.secret(one.secret_id) for one in present}
+    for reference in wanted:
+        older, newer = view.secret(reference.secret_id), secret_by_file.get(reference.file.name)
+        if older and newer and older.meta.created_at_ns < newer.meta.created_at_ns:
+            yield (
+                f"Service {row.spec.annotations.name} gets the older secret "
+                f"{reference.secret_name} in place of {newer.spec.annotations.name}. If that is a "
+                "password that you have changed, deploy the new one again."
+            )

@@ -1,0 +1,123 @@
+"""Tests of how anonymous volumes outlive their services, return to them, and expire."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.validate import volumes
+from swarm.manager.core.validate.volume_choices import full_name
+from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.model.messages import copy_with
+from swarm.model.stacks import RUN_LABEL
+from tests.support.data_cluster import DataCluster, db
+
+
+def with_row(spec: api.ServiceSpec, *, reports_targets: bool = True) -> DataCluster:
+    cluster = DataCluster()
+    cluster.reports_targets = reports_targets
+    cluster.deploy(spec)
+    cluster.rows().append("row")
+    cluster.reports_targets = True
+    return cluster
+
+
+def aliases(cluster: DataCluster) -> list[str]:
+    return sorted(alias_of(cluster.store, row.name) for row in cluster.store.rows(api.VolumeRecord))
+
+
+def container() -> api.ServiceSpec:
+    spec = db()
+    spec.annotations.labels[RUN_LABEL] = ""
+    return spec
+
+
+@pytest.mark.parametrize("replicas", [1, 2, None])
+def test_data_stays_for_seven_days_and_empty_volumes_go(replicas) -> None:
+    cluster = with_row(db(replicas=replicas))
+    assert "kept for 7 days: g_db" in cluster.down()
+    cluster.skip_days(6.9)
+    assert list(cluster.disks.values()) == [["row"]]
+    cluster.fail_over()
+    cluster.skip_days(0.2)
+    assert (cluster.disks, aliases(cluster)) == ({}, [])
+
+
+@pytest.mark.parametrize(("replicas", "is_new"), [(1, True), (None, True), (1, False)])
+def test_service_of_the_same_name_gets_the_data_back(replicas, is_new) -> None:
+    cluster = with_row(db(replicas=replicas), reports_targets=is_new)
+    for _ in range(2):
+        cluster.down()
+        cluster.skip_days(6)
+        assert "gets back the data" in cluster.deploy(db(name="g_a"), db(replicas=replicas))
+        assert cluster.rows() == ["row"]
+    cluster.skip_days(30)
+    assert cluster.rows() == ["row"]
+    assert "g_db:/d" in aliases(cluster)
+
+
+def test_heir_without_replicas_keeps_the_volume() -> None:
+    cluster = with_row(db())
+    ((node_id, name),) = cluster.disks
+    cluster.down()
+    assert not volumes.NeededVolumes(cluster.store).has(node_id, name)
+    cluster.deploy(db(replicas=0))
+    cluster.skip_days(30)
+    assert volumes.NeededVolumes(cluster.store).has(node_id, name)
+    with pytest.raises(InvalidRequest, match="g_db:/d"):
+        volumes.check_free(cluster.store, [api.VolumePlace(name=name, node_id=node_id)])
+    cluster.deploy(db())
+    assert cluster.rows() == ["row"]
+
+
+def test_heir_can_abandon_and_choose_its_volume() -> None:
+    cluster = with_row(db())
+    home = cluster.task().node_id
+    cluster.down()
+    cluster.deploy(db())
+    cluster.choose("g_db:/d")
+    assert cluster.rows() == []
+    cluster.skip_days(30)
+    cluster.choose("g_db:/d", action=api.VOLUME_ACTION_CHOOSE, nodes=[home])
+    assert cluster.rows() == ["row"]
+
+
+def test_container_starts_empty_and_old_volume_has_a_suffix() -> None:
+    cluster = with_row(container())
+    ((_, name),) = cluster.disks
+    cluster.down()
+    cluster.deploy(container())
+    assert cluster.rows() == []
+    assert aliases(cluster) == ["g_db:/d", f"g_db:/d@{name[:12]}"]
+    assert full_name(cluster.store, aliases(cluster)[1]) == name
+
+
+def test_volume_of_run_rm_goes_immediately() -> None:
+    cluster = with_row(copy_with(container(), remove_after_ns=0))
+    assert cluster.down() == ""
+    assert (cluster.disks, aliases(cluster)) == ({}, [])
+
+
+def test_record_waits_for_its_node_unless_that_is_removed() -> None:
+    cluster = with_row(db())
+    home = cluster.task().node_id
+    cluster.say_goodbye(home)
+    cluster.down()
+    cluster.skip_days(8)
+    assert aliases(cluster) == ["g_db:/d"]
+    cluster.remove_node(home)
+    cluster.skip_days(1)
+    assert aliases(cluster) == []
+
+
+def test_restored_cluster_lets_no_kept_volume_expire() -> None:
+    cluster = with_row(db())
+    cluster.down()
+    cluster.propose(lambda draft: draft.replace(copy_with(draft.cluster(), incarnation=7)))
+    cluster.skip_days(30)
+    cluster.deploy(db())
+    assert cluster.rows() == ["row"]
+
+
+def test_path_that_a_shell_would_run_is_not_shown() -> None:
+    cluster = with_row(db("/$(reboot)", replicas=2))
+    assert [alias for alias in aliases(cluster) if ":" in alias] == ["g_db.2:/d", "g_db:/d"]

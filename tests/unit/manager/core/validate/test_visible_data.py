@@ -1,0 +1,147 @@
+"""Tests that a service sees its data after a change, or that the change is refused."""
+
+import re
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.planning.plan import plan
+from swarm.model.settings import MULTI_WRITER
+from tests.support.data_cluster import DataCluster, db
+
+
+def running(*mounts: str, replicas: int | None = 1) -> DataCluster:
+    cluster = DataCluster()
+    cluster.unnamed_data["g_db"] = ["/srv"]
+    cluster.deploy(db(*mounts, replicas=replicas))
+    for rows in cluster.disks.values():
+        rows.append("row")
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("", "data:/d/"),
+        ("", "/srv:/d"),
+        ("", "data:/d/part"),
+        ("/x/y", "data:/x"),
+        ("/x", ""),
+        ("data:/d", ""),
+        ("data:/d", "/d"),
+        ("data:/d", "other:/d"),
+        ("data:/d", "data:/d:part"),
+        ("data:/d", "data:/d other:/d/part"),
+        ("data:/wrong", "data:/d"),
+        ("data:/d log:/x", "log:/d data:/x"),
+        ("data-{{.Task.Slot}}:/d", "data:/d"),
+        ("/srv:/d", "data:/d"),
+    ],
+)
+def test_hiding_data_is_refused_until_it_is_given_up(before, after) -> None:
+    cluster = running(*before.split())
+    with pytest.raises(InvalidRequest, match="none of its data") as refusal:
+        cluster.deploy(db(*after.split()))
+    for name in re.findall(r"abandon --service g_db (\S+)`", refusal.value.message):
+        task = cluster.task()
+        cluster.choose(name, service="g_db")
+        assert cluster.task() == task
+    cluster.deploy(db(*after.split()))
+    cluster.skip_days(30)
+    assert cluster.task().revision == 2
+    assert ["row"] in cluster.disks.values() or before.startswith("/srv")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("", "/d"),
+        ("", "data:/other"),
+        ("", "/etc/db.conf:/d/db.conf"),
+        ("data:/d", "data:/d/ log:/x"),
+        ("data:/d", "data:/x data:/d"),
+        ("data:/d log:/d/log", "data:/d log:/d/log /x"),
+        ("data:/x /x/y", "data:/x /x/y /z"),
+        ("data:/d", "data:/d /d/tmp"),
+        ("data-1:/d", "data-{{.Task.Slot}}:/d"),
+    ],
+)
+def test_change_that_keeps_the_data_in_place_passes(before, after, is_removed) -> None:
+    cluster = running(*before.split())
+    if is_removed:
+        cluster.down()
+    assert "no longer" not in cluster.deploy(db(*after.split()))
+    assert cluster.rows() == ["row"]
+
+
+@pytest.mark.parametrize("replicas", [1, None])
+@pytest.mark.parametrize(("before", "name"), [("", "g_db:/d"), ("old:/d", "old")])
+def test_removing_the_stack_first_is_no_way_around(before, name, replicas) -> None:
+    cluster = running(*before.split(), replicas=replicas)
+    cluster.down()
+    with pytest.raises(InvalidRequest, match=f"`swarmctl volume create --from {name} data`"):
+        cluster.deploy(db("data:/d", replicas=replicas))
+    cluster.choose(name, service="g_db")
+    cluster.deploy(db("data:/d", replicas=replicas))
+    assert cluster.rows() == []
+
+
+def test_plan_refuses_to_hide_a_volume_of_0_2_0() -> None:
+    cluster = DataCluster()
+    cluster.reports_targets = False
+    cluster.deploy(db())
+    change = api.PlannedChange(deploy_stack={"name": "g", "services": [db("data:/d")]})
+    with pytest.raises(InvalidRequest, match=r"--from [0-9a-f]{12} data"):
+        plan(cluster.store, [change], cluster.ids, cluster.now_ns)
+
+
+def test_consent_covers_only_the_next_change() -> None:
+    cluster = running("data:/d")
+    cluster.choose("data", service="g_db")
+    cluster.deploy(db("data:/d", "log:/x"))
+    with pytest.raises(InvalidRequest):
+        cluster.deploy(db("other:/d", "log:/x"))
+
+
+def test_rollback_returns_to_other_data_but_not_to_older_data() -> None:
+    cluster = running()
+    cluster.choose("g_db:/d", service="g_db")
+    cluster.deploy(db("data:/d"))
+    assert "no longer has the volume data at /d" in cluster.roll_back_to(1)
+    assert cluster.rows() == ["row"]
+    copied = api.VolumeRecord(lineage="db", written_at_ns=cluster.now_ns - 1)
+    cluster.change_records(lambda record: record.MergeFrom(copied))
+    assert cluster.roll_back_to(2) == ""
+    with pytest.raises(InvalidRequest, match="g_db:/d lacks later writes"):
+        cluster.roll_back_to(1)
+    cluster.down()
+    with pytest.raises(InvalidRequest, match="g_db:/d lacks later writes"):
+        cluster.deploy(db())
+
+
+@pytest.mark.parametrize("mount", ["data:/d", "/srv:/d"])
+def test_renamed_service_needs_prune(mount) -> None:
+    cluster, renamed = running(mount), db(mount, name="g_pg")
+    renamed.task.container.image = "db:2"
+    with pytest.raises(InvalidRequest, match=r"beside g_db.*--prune"):
+        cluster.deploy(renamed)
+    cluster.deploy(renamed, prune=True)
+
+
+def test_services_may_share_a_volume_on_purpose() -> None:
+    cluster, labelled = running("data:/d"), db("data:/d", name="g_c")
+    cluster.deploy(db("data:/d"), db("data:/d", name="g_a"))
+    cluster.deploy(db("data:/d", name="g_b"), unselected_services=["db", "a"])
+    labelled.annotations.labels[MULTI_WRITER.label] = "true"
+    cluster.deploy(db("data:/d"), labelled)
+
+
+def test_rollback_names_the_older_secret() -> None:
+    cluster, spec = DataCluster(), db()
+    spec.task.container.secrets.add(secret_name="g_pw", file={"name": "pw"})
+    for password in (b"leaked", b"fresh"):
+        secret = api.SecretSpec(annotations={"name": "g_pw"}, data=password)
+        assert cluster.deploy(spec, secrets=[secret]) == ""
+    assert "older secret g_pw in place of g_pw_v2" in cluster.roll_back_to(1)
