@@ -202,6 +202,10 @@ TEMPLATE_LENGTH_PER_STACK_MAX = 64 << 10
 VOLUME_DEFINITIONS_MAX = 10_000
 # A volume remembers this many writers, because each `run --rm` adds one under a new name.
 VOLUME_WRITERS_MAX = 100
+# A node keeps marks for as many volumes as fit in its description.
+VOLUME_MARKS_MAX = 2_000
+# A disputed volume names this many nodes. One is enough to make a user choose.
+VOLUME_DISPUTES_MAX = 10
 
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
@@ -399,8 +403,11 @@ FROM_NODE = FieldLimits(
         "NodeCondition.message": CONDITION_MESSAGE_MAX,
         "NodeDescription.routes": len("255.255.255.255/32"),
         "TaskStatus.data": 255,
+        "VolumeMark.name": 255,
     },
     list_items={
+        "VolumeMarks.marks": VOLUME_MARKS_MAX,
+        "VolumeMark.slots": VOLUME_WRITERS_MAX,
         "NodeDescription.routes": ROUTES_MAX,
         "NodeDescription.conditions": CONDITIONS_MAX,
         "NodeDescription.root_ids": 1 + FORMER_ROOTS_MAX,

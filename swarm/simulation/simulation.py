@@ -25,6 +25,7 @@ from swarm.simulation.workloads.databases import DatabaseUser, follow_advice
 from swarm.simulation.workloads.drills import check_drill
 from swarm.simulation.workloads.notices import Receiver
 from swarm.simulation.workloads.releases import ReleaseUser
+from swarm.simulation.workloads.restores import ClusterBackups
 from swarm.simulation.workloads.standalone import ContainerUser
 from swarm.simulation.workloads.transfers import TransferUser
 from swarm.simulation.workloads.users import Team
@@ -117,7 +118,9 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         users.append(ReleaseUser(cluster))
     if "canaries" in scenario.workloads:
         users.append(CanaryUser(cluster))
+    backups = ClusterBackups(cluster)
     if "databases" in scenario.workloads:
+        spawn(loop, backups.run(scenario.fault_period_s))
         users.append(DatabaseUser(cluster))
     if "transfers" in scenario.workloads:
         users.append(TransferUser(cluster))
@@ -140,6 +143,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     if scenario.rebalance_after_ns:
         _await_last_move(cluster)
     _stay_quiet(cluster)
+    backups.check_restores()
     if scenario.has_networks:
         _restart_idle_agent(cluster)
     _remove_poisoned(cluster)

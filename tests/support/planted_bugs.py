@@ -294,6 +294,9 @@ BUGS = {
     "outside-writer-ignored": Bug(
         "no task starts on a volume that an outside container writes to", recipe="databases"
     ),
+    "abandoned-volume-unmarked": Bug(
+        "a restored cluster starts no task on abandoned data", recipe="databases"
+    ),
     "last-pass-too-early": Bug(MOVED, COMPLETE, recipe="transfers"),
     "restore-under-running-task": Bug(
         "no volume is replaced under a running task", recipe="transfers"

@@ -282,6 +282,84 @@ class NodeVolume(_message.Message):
 Global___NodeVolume: _TypeAlias = NodeVolume  # noqa: Y015
 
 @_typing.final
+class StorePosition(_message.Message):
+    """A point in the cluster's history."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
+    incarnation: _builtins.int
+    store_version: _builtins.int
+    def __init__(
+        self,
+        *,
+        incarnation: _builtins.int = ...,
+        store_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "store_version", b"store_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StorePosition: _TypeAlias = StorePosition  # noqa: Y015
+
+@_typing.final
+class VolumeMark(_message.Message):
+    """The part of a VolumeRecord that the volume's node keeps on its own disk (decision 80)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    ABANDONED_FIELD_NUMBER: _builtins.int
+    SLOTS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    abandoned: _builtins.bool
+    @_builtins.property
+    def slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The slots of the replicas that have written to the volume."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        abandoned: _builtins.bool = ...,
+        slots: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "name", b"name", "slots", b"slots"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeMark: _TypeAlias = VolumeMark  # noqa: Y015
+
+@_typing.final
+class VolumeMarks(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    POSITION_FIELD_NUMBER: _builtins.int
+    MARKS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def position(self) -> Global___StorePosition: ...
+    @_builtins.property
+    def marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeMark]: ...
+    def __init__(
+        self,
+        *,
+        position: Global___StorePosition | None = ...,
+        marks: _abc.Iterable[Global___VolumeMark] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["position", b"position"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["marks", b"marks", "position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeMarks: _TypeAlias = VolumeMarks  # noqa: Y015
+
+@_typing.final
 class VolumeKey(_message.Message):
     """Lets a machine that leaves and joins again prove that it has its former node's volumes."""
 
@@ -481,6 +559,7 @@ class Node(_message.Message):
     CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
+    RECOVERED_FROM_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """25 characters of base36, from the digest of the node's public key, which never changes."""
     role: Global___NodeRole.ValueType
@@ -501,6 +580,10 @@ class Node(_message.Message):
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the node is in quarantine. It gets no new tasks."""
 
+    @_builtins.property
+    def recovered_from(self) -> Global___StorePosition:
+        """The state from which the cluster was recovered. It is set until the node has sent its marks."""
+
     def __init__(
         self,
         *,
@@ -513,10 +596,11 @@ class Node(_message.Message):
         certificate_pem: _builtins.bytes = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         number: _builtins.int = ...,
+        recovered_from: Global___StorePosition | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "quarantine", b"quarantine", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "quarantine", b"quarantine", "recovered_from", b"recovered_from", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "recovered_from", b"recovered_from", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

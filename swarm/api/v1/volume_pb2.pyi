@@ -291,6 +291,7 @@ class VolumeRecord(_message.Message):
     EXPIRY_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
     WRITTEN_AT_NS_FIELD_NUMBER: _builtins.int
+    DISPUTED_BY_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """NAME@NODE_ID."""
@@ -333,6 +334,12 @@ class VolumeRecord(_message.Message):
         """Set while an anonymous volume belongs to no service."""
 
     @_builtins.property
+    def disputed_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The nodes whose marks contradict this record after a recovery. The record's own node says that
+        the data was abandoned, and any other that it has the newer copy. A user must choose.
+        """
+
+    @_builtins.property
     def backup(self) -> _backup_pb2.BackupStatus: ...
     def __init__(
         self,
@@ -356,11 +363,12 @@ class VolumeRecord(_message.Message):
         expiry: Global___VolumeExpiry | None = ...,
         lineage: _builtins.str = ...,
         written_at_ns: _builtins.int = ...,
+        disputed_by: _abc.Iterable[_builtins.str] | None = ...,
         backup: _backup_pb2.BackupStatus | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "expiry", b"expiry", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stack", b"stack", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "disputed_by", b"disputed_by", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stack", b"stack", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

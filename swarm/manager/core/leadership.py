@@ -127,7 +127,8 @@ class Leadership:
             return False
         node, new = self.consensus.store.node(heartbeat.node_id), heartbeat.description
         return node is not None and (
-            node.description.data_path != new.data_path
+            node.HasField("recovered_from")
+            or node.description.data_path != new.data_path
             or node.description.conditions != new.conditions
             or node.description.volumes != new.volumes
             or node.description.root_ids != new.root_ids

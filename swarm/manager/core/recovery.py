@@ -5,17 +5,20 @@ removed, so that they can't rejoin. The cluster's incarnation number is increase
 reject messages from the old cluster.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.confchange import conf_state_after
-from swarm.manager.core.store import Applied, Store
-from swarm.manager.core.store.objects import deletion_of
+from swarm.manager.core.store import Applied, Store, StoreChange
+from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.snapshot import StoreImage
+from swarm.manager.core.volumes import marks, records
+from swarm.model.containers import is_container
 from swarm.model.messages import copy_with
+from swarm.model.tasks import is_desired_running
 from swarm.model.units import NS_PER_SECOND
 
 
@@ -31,6 +34,7 @@ class NewCluster:
     term: int
     conf_state: api.ConfState
     image: StoreImage
+    changes: Sequence[StoreChange] = ()
 
 
 def apply_all(
@@ -75,29 +79,56 @@ def new_cluster(
     transaction = api.Transaction(who=f"node {node.id}")
     raised = api.Object(cluster=_next_incarnation(cluster, now_ns))
     transaction.changes.add(replace=raised, expected_version=cluster.meta.version)
-    known = store.node(node.id)
+    changed_by_id = {row.id: row for row in _ask_for_marks(store)}
+    known = changed_by_id.get(node.id) or store.node(node.id)
     if known is None:
         numbered = copy_with(node, number=pick_node_number(store, node.id))
         transaction.changes.append(api.Change(create=api.Object(node=numbered)))
     else:
-        manager = copy_with(known)
+        manager = changed_by_id[node.id] = copy_with(known)
         manager.role = manager.spec.role = api.NODE_ROLE_MANAGER
-        transaction.changes.append(
-            api.Change(replace=api.Object(node=manager), expected_version=known.meta.version)
-        )
+    changed = [*changed_by_id.values(), *_stop_unstarted(store)]
+    transaction.changes.extend(map(replacement_of, changed))
     # A transfer may have gone on after this state was saved. Its steps could now undo newer data.
     transaction.changes.extend(
         deletion_of(api.TABLE_TRANSFER, row.id) for row in store.rows(api.Transfer)
     )
     payload = api.LogPayload(proposed_at_ns=now_ns, transactions=[transaction])
-    (result,) = store.apply(index + 1, term, payload).results
+    applied = store.apply(index + 1, term, payload)
+    (result,) = applied.results
     assert result.code == api.RESULT_OK, result.message
     conf_state = api.ConfState(voters=[member.raft_id])
     context = api.MemberChange(member=member, proposed_at_ns=now_ns)
     change = api.ConfChange(context=context.SerializeToString())
     store.apply_member_change(index + 2, change, conf_state)
     image = store.snapshot(index + 2, term, conf_state)
-    return NewCluster(index + 2, term, conf_state, image)
+    return NewCluster(index + 2, term, conf_state, image, applied.changes)
+
+
+def _ask_for_marks(store: Store) -> Iterator[api.Node]:
+    """Yield the changed rows of the nodes, which may know better where the data is."""
+    for node in store.nodes() if store.rows(api.VolumeRecord) else ():
+        if not node.HasField("recovered_from"):
+            asked = copy_with(node)
+            asked.recovered_from.CopyFrom(marks.position_of(store))
+            yield asked
+
+
+def _stop_unstarted(store: Store) -> Iterator[api.Task]:
+    """Yield the changed rows of the tasks that would start on data before the marks are read.
+
+    A job or a container may have run since, and a replacement would run it twice.
+    """
+    for task in filter(is_desired_running, store.tasks()):
+        spec = store.current_spec(task.service_id)
+        if (
+            api.TASK_STATE_ASSIGNED <= task.status.state < api.TASK_STATE_STARTING
+            and spec.HasField("replicated")
+            and not is_container(spec)
+            and (task.volumes or records.records_written_by(store, task.service_name, task.slot))
+        ):
+            reason = "the cluster was recovered"
+            yield copy_with(task, desired_state=api.TASK_STATE_SHUTDOWN, evicted=reason)
 
 
 def _next_incarnation(cluster: api.Cluster, now_ns: int) -> api.Cluster:

@@ -114,6 +114,10 @@ class Invariants:
         """Reset the invariant checkers after a recovery with `init --force-new-cluster`."""
         self.log.on_new_cluster(beginning)
         self.transfers.on_new_cluster()
+        for change in beginning.changes:
+            self.mirror.apply_change(change)
+        for check in (self.tasks, self.placement, self.volumes):
+            check.check_entry(beginning.changes)
         self.raft.on_new_cluster(beginning.index)
         self.refusals.begin(beginning.image.rows, beginning.image.header.store_version)
 

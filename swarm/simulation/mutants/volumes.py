@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from swarm import api
+from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.orchestrator import volume_recorder
 from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.store import Draft
@@ -59,3 +60,6 @@ stub("stopping-writer-ignored", TaskStateMachine.is_stopping, returns=False)
 
 # This planted bug starts a task although a container outside the cluster writes to its volume.
 stub("outside-writer-ignored", outside_writers.why_waiting, returns="")
+
+# With this planted bug, a node isn't told that its volume was abandoned.
+stub("abandoned-volume-unmarked", Sessions._resend_marks, returns=None)

@@ -47,6 +47,7 @@ from swarm.worker.runtime.port import Found
 TASK = "task"
 REVISION = "revision"
 MANAGERS = "managers"  # This database row holds the last known list of managers.
+MARKS = "marks"  # This database row says which of the node's volumes count (decision 80).
 POSITION = "position"  # This database row holds the version of the last applied task assignments.
 
 
@@ -289,6 +290,8 @@ class AgentCore:
                 case "managers":
                     info = api.SessionInfo.FromString(row.value)
                     known = [manager.address for manager in info.managers]
+                case "marks":
+                    self._session.marks = api.VolumeMarks.FromString(row.value)
                 case "position":
                     position = api.Assignments.FromString(row.value)
                     self._session.position = (position.incarnation, position.store_version)
@@ -389,6 +392,9 @@ class AgentCore:
             incarnation=assignments.incarnation, store_version=assignments.store_version
         )
         self._journal.put(POSITION, "", position.SerializeToString())
+        if assignments.HasField("volume_marks"):
+            self._session.marks = deepcopy(assignments.volume_marks)
+            self._journal.put(MARKS, "", assignments.volume_marks.SerializeToString())
         late_ids = set(assignments.late_task_ids)
         for task in assignments.tasks:
             is_late = task.id in late_ids

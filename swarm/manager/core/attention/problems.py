@@ -13,7 +13,9 @@ from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.root_rotation import find_awaited
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.groups import backup_target_of, data_of_service, group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.autoscaling import describe_autoscaling
@@ -227,6 +229,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem.episode = service.task_revision
         yield problem
     yield from _examine_runs(service)
+    yield from islice(_examine_disputes(view, service), 1)
     yield from islice(_examine_backups(view, service, now_ns), 1)
     if service.needs_more_replicas:
         yield _warning("autoscale", describe_autoscaling(service), SERVICE_PATIENCE_NS)
@@ -251,6 +254,14 @@ def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
         # A run that hangs is reported once, however many times it blocks.
         problem.episode = service.schedule.left_out.after_run + 1
         yield problem
+
+
+def _examine_disputes(view: View, service: api.Service) -> Iterator[api.Problem]:
+    """Yield the disputed data that is in use. A task that waits for it is a problem already."""
+    for row in view.find(api.VolumeRecord, by_writing_service, service.name):
+        if marks.is_disputed(row) and records.users_of(view, row):
+            text = f"This service may run on old data. Its {marks.describe_dispute(view, row)}"
+            yield _problem("data", text)
 
 
 def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:

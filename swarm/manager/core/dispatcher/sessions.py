@@ -23,6 +23,7 @@ from swarm.manager.core.root_rotation import manager_ids
 from swarm.manager.core.store import RowKey, StoreChange, View
 from swarm.manager.core.store.kinds import by_discarding_node, by_involved_node
 from swarm.manager.core.transfers.steps import steps_of_node
+from swarm.manager.core.volumes import marks
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.roots import trusted_root_ids, trusted_roots
 from swarm.model.scale import Scale
@@ -68,6 +69,7 @@ class _Session:
     owes_complete: bool = True
     owes_duties: bool = True
     owes_steps: bool = False
+    owes_marks: bool = False
     duties: api.ImageDuties = field(default_factory=api.ImageDuties)
     # When to delete each image that is on the node but missing from the store, keyed by digest.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
@@ -118,6 +120,9 @@ class Sessions:
         self._schedule_flush(session, now)
         return older.id if older is not None else None
 
+    def is_open(self, session_id: str) -> bool:
+        return session_id in self._sessions
+
     def close_session(self, session_id: str) -> None:
         session = self._sessions.pop(session_id, None)
         self._due.set(session_id, None)
@@ -158,6 +163,7 @@ class Sessions:
             self._image_changed(change.old, change.new, now)
         elif isinstance(row, api.Transfer | api.VolumeRecord):
             self._resend_steps(change, now)
+            self._resend_marks(change, now)
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
@@ -310,6 +316,9 @@ class Sessions:
         if old.role != new.role or old.spec != new.spec or is_confirmed:
             session.owes_info = True
             self._schedule_flush(session, now)
+        if old.recovered_from != new.recovered_from:
+            session.owes_marks = True
+            self._schedule_flush(session, now)
         if old.description.images.digests != new.description.images.digests:
             session.owes_duties = True
             self._schedule_flush(session, now)
@@ -342,6 +351,13 @@ class Sessions:
         for session in self._sessions.values():
             session.owes_info = True
             self._schedule_flush(session, now)
+
+    def _resend_marks(self, change: StoreChange, now: float) -> None:
+        before, after = marks.marks_by_node(change.old), marks.marks_by_node(change.new)
+        if before != after:
+            for session in filter(None, map(self._session_by_node.get, before | after)):
+                session.owes_marks = True
+                self._schedule_flush(session, now)
 
     def _schedule_flush(self, session: _Session, now: float) -> None:
         self._due.set_if_earlier(session.id, max(now, session.flushed_at + BATCH_S))
@@ -418,7 +434,8 @@ class Sessions:
         steps = steps_of_node(view, session.node_id) if complete or session.owes_steps else None
         news = (tasks, removed, more, secrets, configs, logins, session.owes_steps)
         session.owes_steps = False
-        if not complete and not any(news):
+        owes_marks, session.owes_marks = complete or session.owes_marks, False
+        if not (complete or owes_marks or any(news)):
             return None
         return api.Assignments(
             incarnation=view.incarnation,
@@ -432,6 +449,7 @@ class Sessions:
             removed_login_ids=logins,
             data_path_port=data_path_port(view) if complete else 0,
             volume_steps=steps,
+            volume_marks=marks.marks_of_node(view, session.node_id) if owes_marks else None,
             late_task_ids=[t.id for t in tasks if self._feeds.table.must_wait_for_peers(t)],
         )
 

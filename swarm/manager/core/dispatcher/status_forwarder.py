@@ -32,12 +32,17 @@ class _Description:
 
     description: api.NodeDescription
     address: str
-    stored: bool
+    # The marks of the agent's hello. They are dropped once the store shows that it needs none.
+    marks: api.VolumeMarks | None
+    stored: bool = False
     sent_at: float = float("-inf")
 
-    def is_stored_in(self, node: api.Node | None) -> bool:
-        return (
+    def compare_with(self, node: api.Node | None) -> None:
+        if node is not None and not node.HasField("recovered_from"):
+            self.marks = None
+        self.stored = (
             node is not None
+            and self.marks is None
             and node.description == self.description
             and self.address in ("", node.status.address)
         )
@@ -65,7 +70,12 @@ class StatusForwarder:
         self._ends[session_id] = (node_id, now)
 
     def add_description(
-        self, node_id: str, description: api.NodeDescription, address: str, stored: api.Node | None
+        self,
+        node_id: str,
+        description: api.NodeDescription,
+        address: str,
+        stored: api.Node | None,
+        marks: api.VolumeMarks | None = None,
     ) -> None:
         """Queue a node description for the leader unless it matches the `stored` node.
 
@@ -73,8 +83,9 @@ class StatusForwarder:
         """
         earlier = self._described.get(node_id)
         address = address or (earlier.address if earlier is not None else "")
-        described = self._described[node_id] = _Description(description, address, stored=False)
-        described.stored = described.is_stored_in(stored)
+        marks = marks or (earlier.marks if earlier is not None else None)
+        described = self._described[node_id] = _Description(description, address, marks)
+        described.compare_with(stored)
 
     def node_stored(self, node_id: str, node: api.Node | None) -> None:
         """Stop forwarding a node's description to the leader once it appears in the store."""
@@ -83,7 +94,7 @@ class StatusForwarder:
             self._described.pop(node_id, None)
             self._descriptions.forget_node(node_id)
         elif described is not None:
-            described.stored = described.is_stored_in(node)
+            described.compare_with(node)
 
     def add_statuses(self, updates: Iterable[api.TaskStatusUpdate]) -> None:
         for update in updates:
@@ -155,6 +166,8 @@ class StatusForwarder:
             described.sent_at = now
             node.description.CopyFrom(described.description)
             node.address = described.address
+            if described.marks is not None:
+                node.volume_marks.CopyFrom(described.marks)
         return node
 
     def leader_changed(self) -> None:

@@ -134,6 +134,8 @@ def _access_advice(demand: Demand) -> str:
 
 def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     """Say where a pending task's volumes are, and what the user can do about it."""
+    if affinity.doubt:
+        return affinity.doubt
     for name, node_ids in affinity.undecided.items():
         return _volume_question(view, name, node_ids)
     if not affinity.node_ids_by_volume:

@@ -12,6 +12,8 @@ For each volume that a task mounts, the first rule that finds a record decides:
 If a rule finds several nodes, the user must decide, unless running replicas keep these copies side
 by side on purpose. If no rule applies, the task gets a new volume. It prefers a node with other
 volumes of the same group, so that a service which mounts them all finds them together.
+
+The user must also decide if a node disputes a record after a recovery (see volumes/marks.py).
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
 from swarm.manager.core.scheduler.sample import take_sample
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes import anonymous, holds, records
+from swarm.manager.core.volumes import anonymous, holds, marks, records
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.autoscaling import most_replicas
@@ -55,6 +57,8 @@ class VolumeAffinity:
     avoided_node_id: str = ""
     # True if a transfer holds a volume of such a name on some node.
     has_transfer: bool = False
+    # Says why the records can't be trusted after a recovery of the cluster.
+    doubt: str = ""
 
     @property
     def restricts(self) -> bool:
@@ -74,6 +78,8 @@ class VolumeAffinity:
         for name, node_ids in self.undecided.items():
             has = "has" if node_id in node_ids else "doesn't have"
             return f"{has} a {describe_volume(name)}, and you haven't chosen one"
+        if self.doubt:
+            return "may not have the newest data"
         if node_id in self.abandoned_by_node:
             return f"has the abandoned {describe_volume(self.abandoned_by_node[node_id])}"
         if node_id in self.taken_node_ids:
@@ -193,6 +199,13 @@ class _Search:
             self._require(name, used, are_equal=True)
 
     def _require(self, name: str, rows: _Records, *, are_equal: bool) -> None:
+        for row in filter(marks.is_disputed, rows):
+            self.affinity.undecided[name] = sorted({row.node_id, *row.disputed_by})
+            self.affinity.doubt = marks.describe_dispute(self.view, row)
+            return
+        if (node := marks.find_awaited(self.view)) is not None:
+            hostname = records.unique_name(self.view, node)
+            self.affinity.doubt = f"{hostname} hasn't reported its volumes since the recovery"
         is_clear = are_equal or len(rows) == 1
         found = self.affinity.node_ids_by_volume if is_clear else self.affinity.undecided
         found[name] = sorted(row.node_id for row in rows)

@@ -97,6 +97,12 @@ def by_reported_volume(node: api.Node) -> list[str]:
     return [volume.name for volume in node.description.volumes]
 
 
+def by_awaited_marks(node: api.Node) -> list[bool]:
+    """Index a node under True while a recovered cluster can expect its volume marks soon."""
+    is_silent = node.status.state == api.NODE_STATE_DOWN or node.HasField("quarantine")
+    return [True] if node.HasField("recovered_from") and not is_silent else []
+
+
 def by_held_image(node: api.Node) -> Sequence[str]:
     return node.description.images.digests
 
@@ -177,6 +183,10 @@ def by_node(record: api.VolumeRecord) -> tuple[str]:
     return (record.node_id,)
 
 
+def by_disputing_node(record: api.VolumeRecord) -> Sequence[str]:
+    return record.disputed_by
+
+
 def by_key_digest(record: api.VolumeRecord) -> tuple[bytes]:
     return (record.key_digest,)
 
@@ -245,6 +255,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_number,
             by_role,
             by_reported_volume,
+            by_awaited_marks,
             by_held_image,
             by_wireguard_key,
             by_port_fault,
@@ -319,6 +330,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_writing_service,
             by_owner,
             by_discarding_node,
+            by_disputing_node,
         ],
     ),
     Kind(api.Release, api.TABLE_RELEASE, indexes=[by_stack, by_revision]),

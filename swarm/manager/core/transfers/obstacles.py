@@ -15,7 +15,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers import copies
 from swarm.manager.core.transfers.turns import find_waiting_restores
-from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.groups import (
     Group,
     backup_target_of,
@@ -92,6 +92,8 @@ def _check_source(view: View, transfer: api.Transfer) -> Iterator[str]:
         record = records.get_record(view, name, transfer.node_id)
         if record is None or record.abandoned:
             yield f"The {describe_volume(name)} was removed, moved or abandoned meanwhile."
+        elif marks.is_disputed(record):
+            yield f"The {marks.describe_dispute(view, record)}"
 
 
 def _check_replaced(view: View, transfer: api.Transfer) -> Iterator[str]:

@@ -44,6 +44,8 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
             f"Tasks would run without this data: {describe_all(view, lost)}. To give it up, add "
             "--force."
         )
+    for row in () if request.service else rows:
+        row.ClearField("disputed_by")
     changes = [
         replacement_of(row) if row.meta.version else api.Change(create=wrap(row)) for row in rows
     ]
@@ -83,7 +85,7 @@ def _changed_records(
             if is_named and request.service in by_writing_service(row) and not row.abandoned:
                 yield _with_consent(view, row, request)
         elif request.action == api.VOLUME_ACTION_UNDO:
-            if is_named and row.abandoned:
+            if is_named and (row.abandoned or row.disputed_by):
                 yield copy_with(row, abandoned=False)
         elif request.action == api.VOLUME_ACTION_ABANDON:
             if is_named and not row.abandoned and (row.writers or row.adopted):

@@ -1,0 +1,150 @@
+"""A cluster that returns to an older backup starts no service on data that was given up since."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core import recovery
+from swarm.manager.core.attention.problems import problems_of_service
+from swarm.manager.core.store import Store
+from swarm.manager.core.volumes import marks, records
+from tests.unit.manager.core.orchestrator.test_data_placement import (
+    ABANDON,
+    ANONYMOUS,
+    CHOOSE,
+    UNDO,
+    choose,
+    crash,
+    have,
+    node_of,
+    start,
+    with_volume,
+)
+
+
+def back_up(cluster):
+    return cluster.store.snapshot(cluster.index, cluster.term, api.ConfState())
+
+
+def read_disks(cluster) -> dict[str, api.VolumeMarks]:
+    return {name: marks.marks_of_node(cluster.store, name) for name in "abc"}
+
+
+def restore(cluster, backup) -> None:
+    beginning = recovery.new_cluster(
+        Store.from_image(backup),
+        index=cluster.index,
+        term=cluster.term,
+        member=api.Member(id="1", raft_id=1, node_id="c"),
+        node=api.Node(id="c"),
+        now_ns=cluster.now_ns,
+    )
+    cluster.store, cluster.index = Store.from_image(beginning.image), beginning.index
+    cluster.fail_over()
+
+
+def connect(cluster, disks, names: str = "abc") -> None:
+    for name in names:
+        heartbeat = api.NodeHeartbeat(node_id=name, address=name, volume_marks=disks[name])
+        cluster.reconciler.record_heartbeat(heartbeat, cluster.now)
+        cluster.pass_time(1)
+
+
+def problems(cluster) -> str:
+    found = problems_of_service(cluster.store, cluster.store.service("db"), cluster.now_ns)
+    return " ".join(problem.text for problem in found)
+
+
+def abandon(cluster, volume: str) -> dict[str, api.VolumeMarks]:
+    choose(cluster, ABANDON, volume=volume)
+    cluster.pass_time(6)
+    assert node_of(cluster, "db") == "b"
+    return read_disks(cluster)
+
+
+@pytest.fixture(params=["data", "/srv/data", ANONYMOUS], ids=["named", "folder", "anonymous"])
+def volume(request, cluster) -> str:
+    """Start the service db on node a, and return the name of its data."""
+    name = request.param
+    cluster.unnamed_data["db"] = [] if name == "data" else [name]
+    spec = cluster.spec() if name == ANONYMOUS else with_volume(cluster, name)
+    assert start(cluster, "db", spec) == "a"
+    return name
+
+
+@pytest.mark.parametrize("old_node_knows", [True, False])
+@pytest.mark.parametrize("chosen", "ab")
+def test_service_waits_until_the_user_chooses(cluster, volume, old_node_knows, chosen):
+    backup, before = back_up(cluster), read_disks(cluster)
+    disks = abandon(cluster, volume) | ({} if old_node_knows else {"a": before["a"]})
+    restore(cluster, backup)
+    connect(cluster, disks, "ac")
+    crash(cluster, "db")
+    connect(cluster, disks, "b")
+    assert not cluster.running("db")
+    assert "b reports a newer copy" in problems(cluster)
+    have(cluster, "" if volume.startswith("/") else "ab", volume)
+    choose(cluster, CHOOSE, chosen, volume=volume)
+    cluster.pass_time(6)
+    assert (node_of(cluster, "db"), problems(cluster)) == (chosen, "")
+
+
+def test_old_node_remembers_while_the_new_one_is_down(cluster, volume):
+    backup, disks = back_up(cluster), abandon(cluster, volume)
+    for _ in range(2):  # The first restore must not erase the mark.
+        restore(cluster, backup)
+        cluster.say_goodbye("b")
+        assert read_disks(cluster)["a"] is None
+        connect(cluster, disks, "ac")
+        crash(cluster, "db")
+        assert "it was abandoned later" in cluster.pending("db")
+        disks = read_disks(cluster)
+    choose(cluster, UNDO, volume=volume)
+    cluster.pass_time(6)
+    assert node_of(cluster, "db") == "a"
+    assert not read_disks(cluster)["a"].marks[0].abandoned
+
+
+def test_task_that_the_backup_has_assigned_does_not_start(cluster, volume):
+    cluster.report(cluster.running("db")[0], api.TASK_STATE_FAILED)
+    assert cluster.tasks("db")[-1].status.state == api.TASK_STATE_ASSIGNED
+    backup, disks = back_up(cluster), abandon(cluster, volume)
+    restore(cluster, backup)
+    connect(cluster, disks)
+    cluster.pass_time(10)
+    assert not cluster.running("db")
+    assert "volume choose" in cluster.pending("db")
+
+
+def test_lying_node_neither_stops_nor_attracts_a_task(cluster, volume):
+    disks, running = read_disks(cluster), cluster.running("db")
+    disks["b"].marks.add(name=volume)
+    disks["b"].position.store_version += 1
+    restore(cluster, back_up(cluster))
+    connect(cluster, disks)
+    assert cluster.running("db") == running
+    assert records.get_record(cluster.store, volume, "b") is None
+    assert "may run on old data" in problems(cluster)
+    choose(cluster, CHOOSE, "a", volume=volume)
+    connect(cluster, disks)
+    assert not problems(cluster)
+
+
+def test_marks_older_than_the_backup_are_ignored(cluster, volume):
+    disks = read_disks(cluster)
+    abandon(cluster, volume)
+    restore(cluster, back_up(cluster))
+    connect(cluster, disks)
+    crash(cluster, "db")
+    assert (node_of(cluster, "db"), problems(cluster)) == ("b", "")
+
+
+def test_copy_of_a_later_replica_is_no_rival(cluster):
+    cluster.create_service("db", with_volume(cluster, replicas=2))
+    cluster.obey()
+    backup = back_up(cluster)
+    cluster.scale("db", 3)
+    cluster.obey()
+    disks = read_disks(cluster)
+    restore(cluster, backup)
+    connect(cluster, disks)
+    assert not problems(cluster)
