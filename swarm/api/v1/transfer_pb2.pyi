@@ -874,11 +874,14 @@ class TransferView(_message.Message):
     REPLACED_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
+    NODE_DOWN_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     to_hostname: _builtins.str
     target_name: _builtins.str
     waits_for: _builtins.str
     """Says what the transfer waits for, if it does."""
+    node_down: _builtins.bool
+    """True if the volumes' node is down or was removed, so that nothing can stop its tasks."""
     @_builtins.property
     def transfer(self) -> Global___Transfer: ...
     @_builtins.property
@@ -904,10 +907,11 @@ class TransferView(_message.Message):
         replaced: _abc.Iterable[_builtins.str] | None = ...,
         waits_for: _builtins.str = ...,
         progress: Global___TransferProgress | None = ...,
+        node_down: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "progress", b"progress", "replaced", b"replaced", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "node_down", b"node_down", "progress", b"progress", "replaced", b"replaced", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -30,10 +30,14 @@ def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int
         return EXIT_NOTHING_TO_DO if plan else None
     places = [f"{name_volumes([one.name])} of {one.hostname}" for one in lost]
     summary = f"Restore these volumes on other nodes: {join_names(places, len(places))}."
+    advice = transfers.advise_switching_off(one.hostname for one in lost)
     if plan:
-        return transfers.print_transfer_plan([summary])
-    if not force:
-        require_consent(f"{summary} Their services lose what is newer than the backups.", "--force")
+        return transfers.print_transfer_plan([summary, advice])
+    if force:
+        click.echo(advice)
+    else:
+        loss = "Their services lose what is newer than the backups."
+        require_consent(f"{summary} {loss}\n{advice}", "--force")
     errors: list[str] = []
     services: list[str] = []
     restored: set[tuple[str, str]] = set()

@@ -92,5 +92,9 @@ def _list_effects(view: api.TransferView) -> list[str]:
             f"This replaces the present data of {name_volumes(view.replaced)}, which stays on "
             f"{view.hostname}."
         )
-        lines += transfers.describe_services(view, "stop while the data is replaced")
+        if view.node_down:
+            lines += transfers.describe_services(view, f"start on {view.to_hostname}")
+            lines.append(transfers.advise_switching_off([view.hostname]))
+        else:
+            lines += transfers.describe_services(view, "stop while the data is replaced")
     return [*lines, *filter(None, [view.transfer.warning])]

@@ -139,6 +139,13 @@ def describe_services(view: api.TransferView, what_happens: str) -> list[str]:
     return [f"These services {what_happens}: {join_names(view.services)}"] if view.services else []
 
 
+def advise_switching_off(hostnames: Iterable[str]) -> str:
+    return (
+        f"Switch {join_names(sorted(set(hostnames)))} off first. If a machine is only cut off, its "
+        "containers keep running, and the restored volumes won't get their writes."
+    )
+
+
 def format_time(unix_ns: int) -> str:
     return f"{datetime.fromtimestamp(unix_ns // NS_PER_SECOND).astimezone():%Y-%m-%d %H:%M:%S %Z}"
 

@@ -183,5 +183,6 @@ def _view_of(view: View, transfer: api.Transfer) -> api.TransferView:
         replaced=[
             one for one in transfer.volumes if is_restore and records.get_record(view, one, node_id)
         ],
+        node_down=bool(node_id) and is_down(view.node(node_id)),
         waits_for=waits_for(view, transfer),
     )

@@ -194,3 +194,27 @@ def test_kept_folder_is_removed_only_with_consent(removed_kept, manager, swarmct
     assert removed_kept == []
     assert swarmctl("volume", "rm", "--kept", "-f", "k1").code == 0
     assert removed_kept == [([], [("k1", "m1")])]
+
+
+@pytest.fixture
+def lost(manager_class, monkeypatch):
+    """Serve a volume whose node was removed."""
+    volume = api.Volume(name="data", node_id="w1", hostname="gone", is_lost=True)
+    view = api.TransferView(hostname="gone", replaced=["data"], services=["db"], node_down=True)
+    removal = api.VolumeRemoval(name="data", node_id="w1")
+    methods = {
+        "ListVolumes": lambda *_: api.ListVolumesResponse(volumes=[volume]),
+        "CreateTransfer": lambda *_: api.CreateTransferResponse(transfer=view),
+        "RemoveVolumes": lambda _self, request, _context: api.RemoveVolumesResponse(
+            removals=[] if request.dry_run else [removal]
+        ),
+    }
+    for name, method in methods.items():
+        monkeypatch.setattr(manager_class, name, method)
+
+
+@pytest.mark.parametrize("word", ["data", "--lost"])
+def test_restore_says_to_switch_a_lost_node_off(lost, manager, swarmctl, word):
+    refusal = swarmctl("volume", "restore", word).err
+    assert "Switch gone off first" in refusal
+    assert "services stop" not in refusal

@@ -176,14 +176,14 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     # A node that was removed can't come back, and may have been stolen.
     can_return = any(view.node(i) for name in stuck for i in affinity.node_ids_by_volume[name])
     advice = "Bring the node back. To start" if can_return else "To start"
-    instead = " instead" if can_return else ""
+    instead = " instead, switch the machine off and" if can_return else ","
     if _has_backup(view, stuck[0]):
         return (
-            f"{where}. {advice} elsewhere from the last backup{instead}, run "
+            f"{where}. {advice} elsewhere from the last backup{instead} run "
             f"`swarmctl volume restore {first}`."
         )
     return (
-        f"{where}. {advice} elsewhere without this data{instead}, run "
+        f"{where}. {advice} elsewhere without this data{instead} run "
         f"`swarmctl volume abandon {' '.join(map(short_volume_name, stuck))}`."
     )
 

@@ -146,10 +146,11 @@ def remove(
         advice = "If the machine will join again, remove the node afterwards."
         if saved := [row.name for row in data if row.backup.HasField("last")]:
             restore = f"swarmctl volume restore {short_volume_name(saved[0])}"
-            advice = f"If the machine is lost, run `{restore}` first."
+            advice = f"If the machine is lost, switch it off and run `{restore}` first."
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "
-            f"{volume_choices.describe_all(view, data)}. {advice} To give up the data, run "
+            f"{volume_choices.describe_all(view, data)}. {advice} To give up the data, switch "
+            "the machine off and run "
             f"`swarmctl node rm --abandon-volumes {records.unique_name(view, node)}`."
         )
     changes = [*abandon_data(view, node_id), deletion_of(api.TABLE_NODE, node_id, version)]

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.store.objects import replacement_of, wrap
 from swarm.manager.core.validate import resolve
@@ -165,4 +165,8 @@ def describe_all(view: View, rows: Collection[api.VolumeRecord]) -> str:
 def _describe(view: View, row: api.VolumeRecord) -> str:
     text = f"{describe_volume(row.name)} on {_hostname_of(view, row)}"
     writers = list(dict.fromkeys(writer.service_name for writer in reversed(row.writers)))
-    return f"{text}, written by {join_names(writers, _SHOWN_MAX)}" if writers else text
+    if writers:
+        text += f", written by {join_names(writers, _SHOWN_MAX)}"
+    if row.abandoned and writers and is_down(view.node(row.node_id)):
+        text += " (switch that machine off, because its containers may still run)"
+    return text

@@ -515,3 +515,10 @@ def test_new_volume_joins_its_group_with_a_tiny_sample(cluster) -> None:
 def test_missing_label_is_empty_in_a_recorded_name(cluster) -> None:
     start(cluster, "db", with_volume(cluster, 'data{{index .Service.Labels "tier"}}'))
     assert [row.name for row in cluster.store.rows(api.VolumeRecord)] == ["data"]
+
+
+def test_user_is_told_to_switch_a_down_node_off(cluster) -> None:
+    lose(cluster, start(cluster, "db", with_volume(cluster)))
+    assert "switch the machine off and run" in cluster.pending("db")
+    with pytest.raises(InvalidRequest, match="switch that machine off"):
+        choose(cluster, ABANDON, force=False)
