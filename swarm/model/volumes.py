@@ -11,7 +11,10 @@ from swarm.model.defaults import TMPFS_MODE
 
 # Volumes on these network, in-memory or kernel file systems don't tie a task to a node.
 _NOT_ON_DISK = re.compile(
-    r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
+    r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|tmpfs|ramfs"
+    # Other FUSE file systems, such as mergerfs and gocryptfs, may keep their files on this node.
+    r"|fuse\.(sshfs|glusterfs|ceph|ceph-fuse|juicefs|seaweedfs|mfs|moosefs|lizardfs|rclone|s3fs"
+    r"|gcsfuse|goofys|geesefs|lxcfs)"
     r"|proc|sysfs|dev(tmpfs|pts)|cgroup2?|debugfs|tracefs|bpf|mqueue|hugetlbfs"
 )
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")

@@ -522,3 +522,10 @@ def test_user_is_told_to_switch_a_down_node_off(cluster) -> None:
     assert "switch the machine off and run" in cluster.pending("db")
     with pytest.raises(InvalidRequest, match="switch that machine off"):
         choose(cluster, ABANDON, force=False)
+
+
+def test_unknown_fuse_file_system_ties_its_task(cluster) -> None:
+    spec = with_volume(cluster)
+    spec.task.container.mounts[0].volume_options["type"] = "fuse.mergerfs"
+    lose(cluster, start(cluster, "db", spec))
+    assert not cluster.running("db")
