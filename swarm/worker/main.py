@@ -27,6 +27,9 @@ if __name__ == "__main__":
     # Garbage collection during imports only slows down startup. `main` turns it back on.
     gc.disable()
 
+import time
+from contextlib import suppress
+
 from swarm import api
 from swarm.host.background import Background
 from swarm.host.hardware import describe_platform, describe_resources
@@ -75,6 +78,7 @@ from swarm.worker.volumes.steps import StepDependencies, Steps
 log = logging.getLogger(__name__)
 
 _PR_SET_PDEATHSIG = 1
+_KEPT_CHECK_S = 60.0  # A reminder must end soon after its folder is deleted.
 # Lift gRPC's message size limit, because the list of endpoints exceeds it in large clusters.
 CHANNEL_OPTIONS = (("grpc.max_receive_message_length", -1),)
 # Maximum number of tasks that can wait for their images at the same time.
@@ -195,6 +199,7 @@ class Process:
         self._images: NodeImages | None = None
         self._server_address = ""
         self._identity = Identity(config.cluster_id, config.node_id, config.is_local)
+        self._old_kept_bytes = 0
         self._router: Router | None = None
         self._path_without_router = api.DataPath()
         self._has_left_cluster = False
@@ -330,6 +335,7 @@ class Process:
         )
         background.spawn(disk.watch(lambda: self._config.clean_disk_above))
         background.spawn(usage.run())
+        background.spawn(self._watch_kept(folders))
         background.spawn(control.serve(state))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics
@@ -372,6 +378,15 @@ class Process:
         )
         return Steps(dependencies)
 
+    async def _watch_kept(self, folders: Folders) -> None:
+        while True:
+            with suppress(RuntimeFailed, OSError):
+                size_bytes = await folders.measure_old_kept(time.time_ns())
+                if size_bytes != self._old_kept_bytes:
+                    self._old_kept_bytes = size_bytes
+                    self._report_description()
+            await asyncio.sleep(_KEPT_CHECK_S)
+
     def _report_description(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))
 
@@ -383,6 +398,7 @@ class Process:
         assert self._choice is not None
         description = describe(self._config, self._choice)
         description.root_ids.extend(self._bundle.root_ids)
+        description.old_kept_bytes = self._old_kept_bytes
         if self._images is not None:
             description.images.address = self._server_address
             description.images.digests.extend(self._images.store.pinned_digests())

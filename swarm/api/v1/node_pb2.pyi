@@ -456,7 +456,10 @@ class NodeDescription(_message.Message):
     CONDITIONS_FIELD_NUMBER: _builtins.int
     STEP_RESULTS_FIELD_NUMBER: _builtins.int
     ROOT_IDS_FIELD_NUMBER: _builtins.int
+    OLD_KEPT_BYTES_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
+    old_kept_bytes: _builtins.int
+    """The size of the data that restores replaced a month ago. Each folder counts for one week."""
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
     @_builtins.property
@@ -507,10 +510,11 @@ class NodeDescription(_message.Message):
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         step_results: _abc.Iterable[_transfer_pb2.StepResult] | None = ...,
         root_ids: _abc.Iterable[_builtins.str] | None = ...,
+        old_kept_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources", "volume_key", b"volume_key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "old_kept_bytes", b"old_kept_bytes", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

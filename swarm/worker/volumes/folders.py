@@ -29,6 +29,7 @@ from swarm.host.disk import FatalDiskError, fsync_folder, make_folder, write_dur
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.transfers import name_volumes
+from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import binds_folder, describe_volume, short_volume_name
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.mounts import find_host_mount, is_on_local_disk
@@ -41,6 +42,8 @@ from swarm.worker.volumes.sandbox import check_root
 _NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}")
 _KEPT_NAME = re.compile(r"([0-9a-f]+)\.([0-9]+)\.(moved|replaced)")
 _KEPT_ID_LENGTH = 12
+# The reminder of a kept folder ends by itself, because a user may want to keep the data forever.
+_REMINDER_DAYS = range(30, 37)
 _JOURNAL, _INSTALLED = "install.json", "installed"
 
 
@@ -79,6 +82,7 @@ class Folders:
         )
         self._renaming = asyncio.Lock()
         self._holders_by_id = Counter[str]()
+        self._bytes_by_old_folder: dict[Path, int] = {}
 
     async def find_data(self, names: Iterable[str]) -> dict[str, Path]:
         """Return the folder with each volume's files, or raise StepFailed if one has none."""
@@ -300,6 +304,21 @@ class Folders:
             )
             for kept, folder in await self._read_kept()
         ]
+
+    async def measure_old_kept(self, now_ns: int) -> int:
+        """Return the bytes of the replaced folders that users should be reminded of now."""
+        old = [
+            folder
+            for kept, folder in await self._read_kept()
+            if not kept.has_moved
+            and (now_ns - kept.kept_at_ns) // (24 * NS_PER_HOUR) in _REMINDER_DAYS
+        ]
+        known = self._bytes_by_old_folder  # A kept folder doesn't change.
+        self._bytes_by_old_folder = {
+            folder: known.get(folder) or await asyncio.to_thread(tree_bytes, folder)
+            for folder in old
+        }
+        return sum(self._bytes_by_old_folder.values())
 
     async def remove_kept(self, kept_id: str) -> int:
         """Delete a kept folder, and return the bytes freed."""

@@ -37,6 +37,7 @@ from swarm.model.units import (
     blank_unprintable,
     ellipsis,
     human_duration,
+    human_size,
     join_names,
 )
 from swarm.model.updates import (
@@ -167,6 +168,13 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
                 f"`swarmctl explain service {names[0]}`."
             )
         yield _problem("down", text, NODE_PATIENCE_NS, node.status.changed_at_ns)
+    elif size_bytes := node.description.old_kept_bytes:
+        text = (
+            f"This node still keeps {human_size(size_bytes, 3)} that a restore replaced a month "
+            "ago. List it with `swarmctl volume ls --kept`. If you no longer need it, run "
+            "`swarmctl volume rm --kept ID`."
+        )
+        yield _warning("kept", text)
     for condition in conditions_of(node):
         make = _problem if condition.effect == api.CONDITION_EFFECT_BLOCK else _warning
         kind = CONDITION_KIND.name_of(condition.kind)
