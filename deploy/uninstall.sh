@@ -13,7 +13,8 @@ Usage:  deploy/uninstall.sh [OPTIONS]
 Options:
       --force      Uninstall even if this node is a manager, can't reach its cluster,
                    or can't remove its tasks
-      --purge      Also remove the state, certificates, configuration and user
+      --purge      Also remove the state, certificates, configuration and user.
+                   This deletes the volumes and backups in /var/lib/swarm
       --root DIR   Remove an installation that was made with --root DIR
   -h, --help       Show this help
 END

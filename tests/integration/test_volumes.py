@@ -43,6 +43,8 @@ def test_volumes_of_all_nodes(cluster: Cluster) -> None:
     assert "service db]" in cluster.run("volume", "rm", "rows-1").stderr
     assert cluster.do("volume", "prune", "-af") == "Total reclaimed space: 0B\n"
     assert Path(place, "file").exists()
+    items = cluster.rows("system", "df", "--verbose")
+    assert [item["InUse"] for item in items if item.get("Name") == "rows-1"] == [True]
 
     cluster.do("service", "rm", "db")
     until(lambda: volumes(cluster, "--filter", "dangling=true") == {("rows-1", "worker-1")})

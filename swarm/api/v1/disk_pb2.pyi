@@ -92,8 +92,8 @@ class DiskItem(_message.Message):
     shared_bytes: _builtins.int
     """The part of `size_bytes` that would stay on the disk for other images."""
     in_use: _builtins.bool
-    """True for a container that hasn't ended, a volume that a container mounts, and an image that a
-    container, a service or a rollback needs.
+    """True for a container that hasn't ended, and for a volume or image that a container, a
+    service or a rollback needs.
     """
     config_digest: _builtins.str
     """The id that `image ls` shows for an image of the cluster."""

@@ -111,6 +111,7 @@ class Volume(_message.Message):
     ALIAS_FIELD_NUMBER: _builtins.int
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
+    NODE_REMOVED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     node_id: _builtins.str
     driver: _builtins.str
@@ -139,6 +140,8 @@ class Volume(_message.Message):
     """
     service_name: _builtins.str
     stack: _builtins.str
+    node_removed: _builtins.bool
+    """True if the volume's node was removed, so that nothing can delete its data. Managers set this."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -172,10 +175,11 @@ class Volume(_message.Message):
         alias: _builtins.str = ...,
         service_name: _builtins.str = ...,
         stack: _builtins.str = ...,
+        node_removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "meta", b"meta", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "alias", b"alias", "backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_abandoned", b"is_abandoned", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "service_name", b"service_name", "size_bytes", b"size_bytes", "stack", b"stack", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "alias", b"alias", "backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_abandoned", b"is_abandoned", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "node_removed", b"node_removed", "options", b"options", "service_name", b"service_name", "size_bytes", b"size_bytes", "stack", b"stack", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

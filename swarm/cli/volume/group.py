@@ -181,9 +181,16 @@ def rm(
 
     def remove(name: str) -> None:
         named = find(name)
+        print_warnings(
+            f"The data of {_place_of(found)} stays on that machine, because the node was removed."
+            for found in named
+            if found.node_removed
+        )
         if not force and any(found.node_id for found in named):
             check_removable(client, named)
-            require_consent(f"This deletes the data in {_format_list(named)}.", "--force")
+            reachable = [found for found in named if not found.node_removed]
+            what = "the data in" if reachable else "the cluster's record of"
+            require_consent(f"This deletes {what} {_format_list(reachable or named)}.", "--force")
         remove_volumes(client, named, keep_definition=node is not None)
 
     if plan:

@@ -10,6 +10,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate.unused_images import describe_item
+from swarm.manager.core.validate.volumes import NeededVolumes
 
 
 @dataclass
@@ -21,6 +22,7 @@ class DiskMethods(ControlRequests):
     ) -> AsyncIterator[api.NodeDiskUsage]:
         await self.read(context)
         usage_by_node = await measure_disks(self.agents)
+        needed = NeededVolumes(self.store)
         for node in sorted(self.store.nodes(), key=hostname_of):
             is_ready = node.status.state == api.NODE_STATE_READY
             silent = api.NodeDiskUsage(error="it didn't answer" if is_ready else "it is down")
@@ -30,4 +32,6 @@ class DiskMethods(ControlRequests):
                 if item.kind == api.DISK_ITEM_KIND_IMAGE:
                     describe_item(self.store, item)
                     await asyncio.sleep(0)  # An image of many services must not hold up Raft.
+                elif item.kind == api.DISK_ITEM_KIND_VOLUME:
+                    item.in_use |= needed.has(node.id, item.name)
             yield usage

@@ -89,6 +89,8 @@ def volume_items(
     for name, size_bytes in bytes_by_volume.items():
         labels = volume_by_name.get(name, api.Volume()).labels
         item = api.DiskItem(kind=api.DISK_ITEM_KIND_VOLUME, name=name, size_bytes=size_bytes)
+        # Pruning skips the volumes that this cluster didn't create.
+        item.in_use = name not in volume_by_name or volume_by_name[name].in_use
         item.stacks.extend(filter(None, [stack_of(labels)]))
         _add_users(item, {name, labels.get(SERVICE_LABEL, name)}, users)
         items.append(item)

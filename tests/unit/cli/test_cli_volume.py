@@ -199,7 +199,7 @@ def test_kept_folder_is_removed_only_with_consent(removed_kept, manager, swarmct
 @pytest.fixture
 def lost(manager_class, monkeypatch):
     """Serve a volume whose node was removed."""
-    volume = api.Volume(name="data", node_id="w1", hostname="gone", is_lost=True)
+    volume = api.Volume(name="data", node_id="w1", hostname="gone", is_lost=True, node_removed=True)
     view = api.TransferView(hostname="gone", replaced=["data"], services=["db"], node_down=True)
     removal = api.VolumeRemoval(name="data", node_id="w1")
     methods = {
@@ -218,3 +218,8 @@ def test_restore_says_to_switch_a_lost_node_off(lost, manager, swarmctl, word):
     refusal = swarmctl("volume", "restore", word).err
     assert "Switch gone off first" in refusal
     assert "services stop" not in refusal
+
+
+def test_rm_says_that_a_removed_node_keeps_the_data(lost, manager, swarmctl):
+    assert "deletes the cluster's record" in swarmctl("volume", "rm", "data").err
+    assert "stays on that machine" in swarmctl("volume", "rm", "-f", "data").err

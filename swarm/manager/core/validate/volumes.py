@@ -125,6 +125,7 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
             hostname=record.hostname,
             driver=_LOCAL_DRIVER,
             in_use=True,  # Nothing can prune it.
+            node_removed=node is None,
             is_lost=(node is None or is_down(node))
             and records.holds_data(record)
             and has_data_to_copy(view, record),
