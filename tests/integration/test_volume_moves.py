@@ -373,4 +373,11 @@ async def test_local_copy_refuses_unsafe_folders(node: StepNode, tmp_path: Path)
         assert "has files of" in await copy(folder)
     for folder in (tmp_path / "missing", Path("/proc"), Path("/etc/passwd")):
         assert "is not a folder on the node's own disk" in await copy(folder)
-    assert "Copy that volume by its name" in await copy(await node.create_volume("data"))
+    data = await node.create_volume("data")
+    (data / "etc").symlink_to("/etc")
+    for folder in (data, data / "etc"):
+        assert "Copy that volume by its name" in await copy(folder)
+    (data / "part").mkdir()
+    assert await copy(data / "part") == ""
+    await prepare_task(node, "writer", "true")
+    assert "which is in use" in await copy(data / "part")
