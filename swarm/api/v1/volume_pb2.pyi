@@ -317,6 +317,7 @@ class VolumeRecord(_message.Message):
     """
     service_name: _builtins.str
     stack: _builtins.str
+    """A volume from `volume create --from` also has this, once a stack has mounted it as its own."""
     slot: _builtins.int
     target: _builtins.str
     """The path at which an anonymous volume is mounted. Agents of 0.2.0 didn't report it."""

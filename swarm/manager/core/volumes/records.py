@@ -24,6 +24,7 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_per_node
 from swarm.model.placeholders import placeholder_values
 from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_desired_running, is_terminal
 from swarm.model.volumes import is_local_volume, writable_sources
 
@@ -194,6 +195,7 @@ def record_assignment(draft: Draft, task: api.Task, sources: Sequence[str], node
         name = volume_name(draft, task, source, node) if source not in shared else None
         if name:
             _record_mount(draft, task, name, node, written.get(source))
+    _claim_copies(draft, spec, node)
     # A replica keeps its anonymous volume's name even on a node that has no copy of it yet.
     for row in {row.name: row for row in anonymous.mounted_by(draft, task)}.values():
         volume = task.volumes.add(name=row.name, writable=True)
@@ -204,6 +206,16 @@ def record_assignment(draft: Draft, task: api.Task, sources: Sequence[str], node
             volume.must_exist = record.created and bool(task.slot)
             if record != old:
                 draft.replace(record)
+
+
+def _claim_copies(draft: Draft, spec: api.ServiceSpec, node: api.Node) -> None:
+    """Record the stack of copied volumes. Other volumes get its label when a task creates them."""
+    for mount in spec.task.container.mounts:
+        stack = stack_of(mount.volume_labels)
+        is_own = stack and mount.source.startswith(f"{stack}_")
+        record = get_record(draft, mount.source, node.id) if is_own else None
+        if record is not None and record.lineage and not record.stack:
+            draft.replace(copy_with(record, stack=stack))
 
 
 def _record_mount(

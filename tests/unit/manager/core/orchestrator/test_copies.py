@@ -2,9 +2,11 @@
 
 import pytest
 
+from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import transfers
 from swarm.manager.core.volumes.records import get_record
+from swarm.model.stacks import STACK_LABEL
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ANONYMOUS,
     have,
@@ -92,6 +94,27 @@ def test_copy_fails_if_another_service_arrives(cluster, source: str, error: str)
     key = copy(cluster)
     start(cluster, "late", with_volume(cluster, source))
     assert error in row_of(cluster, key).error
+
+
+@pytest.mark.parametrize("stack", ["shop", ""])
+def test_copy_belongs_to_the_stack_that_declares_it(cluster, stack: str) -> None:
+    copy(cluster, "a:/srv/db", "shop_data")
+    work(cluster)
+    spec = with_volume(cluster, "shop_data")
+    spec.task.container.mounts[0].volume_labels[STACK_LABEL] = stack
+    start(cluster, "shop_db", spec)
+    assert get_record(cluster.store, "shop_data", "a").stack == stack
+
+
+def test_source_that_fits_a_service_and_a_node_is_refused(cluster) -> None:
+    row = api.VolumeRecord(id=f"{ANONYMOUS}@a", name=ANONYMOUS, node_id="a", created=True)
+    row.service_id, row.service_name, row.slot, row.target = "removed", "b", 1, "/data"
+    cluster.propose(lambda draft: draft.create(row))
+    with pytest.raises(InvalidRequest, match="Both a service and a node"):
+        copy(cluster, "b:/data")
+    copy(cluster, ANONYMOUS[:12])
+    work(cluster)
+    assert not get_record(cluster.store, "new", "a").HasField("expiry")
 
 
 def test_unrecorded_volume_is_copied_on_its_node(cluster) -> None:
