@@ -29,7 +29,7 @@ from swarm.model.roots import is_rotating
 from swarm.model.schedules import describe_failed_run, describe_left_out, is_idle
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import is_desired_running, is_terminal, runs_unhealthy, slot_key, why_ended
-from swarm.model.transfers import describe_backup, describe_transfer, has_ended, kind_name
+from swarm.model.transfers import describe_backup, describe_transfer, has_ended, is_copy, kind_name
 from swarm.model.units import (
     NS_PER_HOUR,
     NS_PER_MINUTE,
@@ -317,7 +317,8 @@ def _examine_transfer(
         return _warning(f"slow-{kind}", text) if age_ns > _TRANSFER_PATIENCE_NS else None
     # A service with backup labels has its own problem, which lasts until a backup succeeds.
     is_reported = is_labelled and transfer.kind == api.TRANSFER_KIND_BACKUP
-    if not transfer.error or transfer.cancelled or is_reported:
+    # A user waits for each copy, and a mistyped folder must not alarm anybody else.
+    if not transfer.error or transfer.cancelled or is_reported or is_copy(transfer):
         return None
     return _problem(kind, f"The {what} failed. {transfer.error}", 0, transfer.ended_at_ns)
 

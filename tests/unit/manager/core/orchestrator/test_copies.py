@@ -19,6 +19,7 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
 from tests.unit.manager.core.orchestrator.test_transfers import (
     answer,
     begin,
+    list_problems,
     list_steps,
     row_of,
     work,
@@ -75,6 +76,7 @@ def test_writer_runs_again_after_a_failed_copy(cluster, good_steps: int) -> None
     assert "disk full" in row_of(cluster, key).error
     assert node_of(cluster, "db") == "a"
     assert get_record(cluster.store, "new", "a") is None
+    assert not any("copy" in text for text in list_problems(cluster))
 
 
 def test_copy_that_may_be_installed_is_abandoned_on_cancel(cluster) -> None:
