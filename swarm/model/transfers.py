@@ -21,12 +21,14 @@ def kind_name(transfer: api.Transfer) -> str:
 def describe_transfer(transfer: api.Transfer) -> str:
     """Return a text such as "move of shop_data, shop_wal"."""
     if is_copy(transfer):
-        return f"copy of {' to '.join(map(short_volume_name, transfer.volumes))}"
-    return f"{kind_name(transfer)} of {name_volumes(transfer.volumes)}"
+        return f"copy of {name_volumes(transfer.volumes[:1], transfer)} to {transfer.volumes[1]}"
+    return f"{kind_name(transfer)} of {name_volumes(transfer.volumes, transfer)}"
 
 
-def name_volumes(names: Iterable[str]) -> str:
-    return join_names([*map(short_volume_name, names)])
+def name_volumes(names: Iterable[str], transfer: api.Transfer | None = None) -> str:
+    """Join the names of volumes, with the aliases that a transfer has for them."""
+    aliases = (transfer or api.Transfer()).aliases
+    return join_names([aliases.get(name) or short_volume_name(name) for name in names])
 
 
 def describe_conflict(transfer: api.Transfer) -> str:

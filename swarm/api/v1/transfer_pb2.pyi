@@ -96,6 +96,26 @@ Global___TransferPhase: _TypeAlias = TransferPhase  # noqa: Y015
 class Transfer(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class AliasesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
@@ -118,6 +138,7 @@ class Transfer(_message.Message):
     TARGET_NODE_ID_FIELD_NUMBER: _builtins.int
     STOPS_TASKS_FIELD_NUMBER: _builtins.int
     WRITER_IDS_FIELD_NUMBER: _builtins.int
+    ALIASES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: Global___TransferKind.ValueType
     phase: Global___TransferPhase.ValueType
@@ -168,6 +189,10 @@ class Transfer(_message.Message):
     def writer_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services that write to the original of a copy. They are scaled to 0 if it succeeds."""
 
+    @_builtins.property
+    def aliases(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps each anonymous volume to the name that users know. It is set only in responses."""
+
     def __init__(
         self,
         *,
@@ -193,10 +218,11 @@ class Transfer(_message.Message):
         target_node_id: _builtins.str = ...,
         stops_tasks: _builtins.bool = ...,
         writer_ids: _abc.Iterable[_builtins.str] | None = ...,
+        aliases: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "ended_at_ns", b"ended_at_ns", "error", b"error", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "ended_at_ns", b"ended_at_ns", "error", b"error", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

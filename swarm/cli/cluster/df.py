@@ -112,10 +112,11 @@ def _stack_rows(usage: api.NodeDiskUsage) -> Iterator[Row]:
 
 def _item_row(usage: api.NodeDiskUsage, item: api.DiskItem) -> Row:
     is_image = item.kind == api.DISK_ITEM_KIND_IMAGE
+    name = item.alias or item.name
     return {
         "Node": usage.hostname,
         "Type": _NAMES_BY_KIND[item.kind][0],
-        "Name": (display_image(item.name) if item.name else _NONE) if is_image else item.name,
+        "Name": (display_image(name) if name else _NONE) if is_image else name,
         "ID": item.config_digest or item.id,
         "Stack": ",".join(item.stacks),
         "Size": _size(item.size_bytes),

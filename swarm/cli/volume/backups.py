@@ -59,7 +59,7 @@ def backup(
         return transfers.cancel_transfers(client, request, plan=plan)
     if plan:
         view = transfers.preview_transfer(client, request)
-        names = name_volumes(view.transfer.volumes)
+        names = name_volumes(view.transfer.volumes, view.transfer)
         place = f"{view.target_name}/{view.transfer.repository}"
         pauses = transfers.describe_services(view, "are paused for up to swarm.snapshot.max-pause")
         return transfers.print_transfer_plan(

@@ -14,7 +14,7 @@ from swarm.cli.service.wait import new_display
 from swarm.cli.volume import transfers
 from swarm.client import Client, SwarmError
 from swarm.client.operations.transfers import wait_for_transfer
-from swarm.model.transfers import name_volumes
+from swarm.client.operations.volumes import shown_name
 from swarm.model.units import join_names
 
 # A new leader needs some seconds to mark the nodes that don't answer as down.
@@ -28,7 +28,7 @@ def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int
     if not lost:
         click.echo("No volume is on a node that is down or was removed.")
         return EXIT_NOTHING_TO_DO if plan else None
-    places = [f"{name_volumes([one.name])} of {one.hostname}" for one in lost]
+    places = [f"{shown_name(one)} of {one.hostname}" for one in lost]
     summary = f"Restore these volumes on other nodes: {join_names(places, len(places))}."
     advice = transfers.advise_switching_off(one.hostname for one in lost)
     if plan:
@@ -46,7 +46,7 @@ def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int
             try:
                 view = _restore_group(client, volume, quiet=quiet)
             except SwarmError as error:
-                errors.append(f"{name_volumes([volume.name])} of {volume.hostname}: {error.reason}")
+                errors.append(f"{shown_name(volume)} of {volume.hostname}: {error.reason}")
             else:
                 restored |= {(name, volume.node_id) for name in view.transfer.volumes}
                 services += view.services

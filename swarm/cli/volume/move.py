@@ -38,7 +38,10 @@ def move(
         return transfers.cancel_transfers(client, request, plan=plan)
     if plan:
         view = transfers.preview_transfer(client, request)
-        names, to = name_volumes(view.transfer.volumes), view.to_hostname or "another node"
+        names, to = (
+            name_volumes(view.transfer.volumes, view.transfer),
+            view.to_hostname or "another node",
+        )
         stops = transfers.describe_services(view, "stop while the last changes are copied")
         return transfers.print_transfer_plan(
             [f"Move {names} from {view.hostname} to {to}.", *stops]

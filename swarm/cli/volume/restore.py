@@ -89,8 +89,8 @@ def _list_effects(view: api.TransferView) -> list[str]:
     lines = [transfers.describe_restore(view)]
     if view.replaced:
         lines.append(
-            f"This replaces the present data of {name_volumes(view.replaced)}, which stays on "
-            f"{view.hostname}."
+            f"This replaces the present data of {name_volumes(view.replaced, view.transfer)}, "
+            f"which stays on {view.hostname}."
         )
         if view.node_down:
             lines += transfers.describe_services(view, f"start on {view.to_hostname}")

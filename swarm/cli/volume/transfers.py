@@ -109,7 +109,7 @@ def show_restart(client: Client, services: Iterable[str], *, quiet: bool) -> Non
 
 def describe_result(view: api.TransferView) -> str:
     """Say what a transfer that has succeeded has done."""
-    transfer, names = view.transfer, name_volumes(view.transfer.volumes)
+    transfer, names = view.transfer, name_volumes(view.transfer.volumes, view.transfer)
     if transfer.kind == api.TRANSFER_KIND_MOVE:
         return f"Moved {names} from {view.hostname} to {view.to_hostname}."
     if transfer.kind == api.TRANSFER_KIND_RESTORE:
@@ -131,7 +131,9 @@ def describe_restore(view: api.TransferView) -> str:
             f"backup {truncate_id(backup.id)} of {view.target_name}/{transfer.repository}, taken "
             f"{time_ago(backup.taken_at_ns).lower()} ({format_time(backup.taken_at_ns)})"
         )
-    return f"Restore {name_volumes(transfer.volumes)} on {view.to_hostname} from {source}."
+    return (
+        f"Restore {name_volumes(transfer.volumes, transfer)} on {view.to_hostname} from {source}."
+    )
 
 
 def describe_services(view: api.TransferView, what_happens: str) -> list[str]:
@@ -151,7 +153,7 @@ def format_time(unix_ns: int) -> str:
 
 
 def _describe_controls(view: api.TransferView) -> str:
-    noun, name = kind_name(view.transfer), name_volumes(view.transfer.volumes[:1])
+    noun, name = kind_name(view.transfer), name_volumes(view.transfer.volumes[:1], view.transfer)
     node = f" --node {view.hostname}" if view.hostname else ""
     return (
         f"Follow it with `swarmctl volume ls`, or cancel it with "

@@ -90,7 +90,7 @@ def find_running(client: Client, request: api.CreateTransferRequest) -> list[api
         if (transfer := view.transfer).kind == request.kind
         and not transfer.ended_at_ns
         and request.node in ("", view.hostname, transfer.node_id)
-        and any(map(is_named, [*transfer.volumes, *transfer.sources]))
+        and any(map(is_named, [*transfer.volumes, *transfer.sources, *transfer.aliases.values()]))
     ]
 
 

@@ -157,7 +157,7 @@ def _back_up_volume(client: Client, asked: Json) -> Change:
         kind=api.TRANSFER_KIND_BACKUP, volume=asked["name"], node=asked["node"]
     )
     view = client.transfers.create(copy_with(request, dry_run=True))
-    volumes = name_volumes(view.transfer.volumes)
+    volumes = name_volumes(view.transfer.volumes, view.transfer)
     plan = _describe_in_words(
         f"Back up {volumes} on {view.hostname} to {view.target_name}.",
         *(f"The tasks of {name} are paused for a moment." for name in view.services),

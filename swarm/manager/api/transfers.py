@@ -19,9 +19,12 @@ from swarm.manager.core.transfers.steps import open_as_owner
 from swarm.manager.core.transfers.turns import waits_for
 from swarm.manager.core.validate import backup_targets, objects, transfers
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.image_nodes import ImageNodes
+from swarm.model.messages import copy_with
 from swarm.model.transfers import PROBE_REPOSITORY, has_ended, is_copy, is_running, used_node_ids
+from swarm.model.volumes import is_anonymous_name
 
 # The agent gives up on a repository sooner. This limit applies only if the agent hangs.
 _READ_S = 55.0
@@ -72,10 +75,10 @@ class TransferMethods(ControlRequests):
         subject = transfers.Subject(self.store, request.volume, request.node)
         target, repository = subject.find_origin(request.origin)
         found = await self._read_repository(target, repository)
-        return api.ListBackupsResponse(
-            backups=[one for one in found if not request.volume or subject.source_in(one)],
-            origin=f"{target.name}/{repository}",
-        )
+        backups = [one for one in found if not request.volume or subject.source_in(one)]
+        for backup in backups:
+            backup.volumes[:] = [alias_of(self.store, name) for name in backup.volumes]
+        return api.ListBackupsResponse(backups=backups, origin=f"{target.name}/{repository}")
 
     @on_leader
     async def CreateTransfer(
@@ -174,8 +177,12 @@ def _view_of(view: View, transfer: api.Transfer) -> api.TransferView:
     group = group_of(view, transfer.volumes, transfer.to_node_id if has_arrived else node_id)
     is_restore = transfer.kind == api.TRANSFER_KIND_RESTORE
     writers = sorted(row.name for row in filter(None, map(view.service, transfer.writer_ids)))
+    shown = copy_with(transfer)
+    shown.aliases.update(
+        {one: alias_of(view, one) for one in filter(is_anonymous_name, shown.volumes)}
+    )
     return api.TransferView(
-        transfer=transfer,
+        transfer=shown,
         hostname=records.node_name(view, name, node_id) if node_id else "",
         to_hostname=view.node_name(transfer.to_node_id) if transfer.to_node_id else "",
         target_name=(view.get(api.BackupTarget, transfer.target_id) or api.BackupTarget()).name,

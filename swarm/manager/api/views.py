@@ -6,6 +6,7 @@ from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, redacted
 from swarm.manager.core.transfers.drains import find_unmoved
+from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
 from swarm.model.modes import desired_tasks, is_job
@@ -18,7 +19,9 @@ def node_view(node: api.Node, manager: Manager) -> api.NodeView:
     return api.NodeView(
         node=node,
         manager=None if member is None else manager_view(member, manager),
-        volumes_to_move=sorted(row.name for row in find_unmoved(manager.store, node)),
+        volumes_to_move=sorted(
+            alias_of(manager.store, row.name) for row in find_unmoved(manager.store, node)
+        ),
     )
 
 

@@ -10,6 +10,7 @@ from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leade
 from swarm.manager.core.store import is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import volume_choices, volumes
+from swarm.manager.core.volumes.anonymous import alias_of
 
 
 @dataclass
@@ -56,6 +57,7 @@ class VolumeMethods(ControlRequests):
             volume.dangling = not (volume.in_use or needed.has(volume.node_id, volume.name))
         for folder in answer.kept:
             folder.hostname = hostnames.get(folder.node_id, "")
+            folder.volumes[:] = [alias_of(store, name) for name in folder.volumes]
         return answer
 
     @on_leader

@@ -75,13 +75,14 @@ def volume_items(
 ) -> list[api.DiskItem]:
     """Return one item for each measured volume. It belongs to the stacks that made or mount it."""
     volume_by_name = {volume.name: volume for volume in volumes}
-    # An anonymous volume isn't in the spec under its name, but has its service's ID as a label.
+    # An anonymous volume isn't in the spec under its name, but its task reports it.
     users = _group_stacks(
         (key, machine)
         for machine in machines
         if machine.spec is not None and not machine.is_discarded
         for key in (
             machine.task.service_id,
+            *machine.status.data,
             *(mount.source for mount in machine.spec.task.container.mounts if mount.source),
         )
     )

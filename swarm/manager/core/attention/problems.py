@@ -16,6 +16,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import marks, records
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.groups import backup_target_of, data_of_service, group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.autoscaling import describe_autoscaling
@@ -47,7 +48,6 @@ from swarm.model.updates import (
     last_of_update,
     was_rolled_back,
 )
-from swarm.model.volumes import describe_volume, short_volume_name
 
 # A reboot takes less than this, and nobody should be woken for one.
 NODE_PATIENCE_NS = NS_PER_MINUTE
@@ -287,20 +287,19 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
     rows = data_of_service(view, service)
     for row in (row for row in rows if row.backup.error):
         text = (
-            f"The backup of {describe_volume(row.name)} failed. {row.backup.error.rstrip('.')}. It "
-            f"has {describe_backup(row.backup, now_ns)}."
+            f"The backup of {describe_data(view, row.name)} failed. "
+            f"{row.backup.error.rstrip('.')}. It has {describe_backup(row.backup, now_ns)}."
         )
         yield _problem("backup", text, 0, row.backup.attempted_at_ns)
     for row in (row for row in rows if found is not None and row.node_id == found.node_id):
         text = (
-            f"The {describe_volume(row.name)} can't be backed up, because the target {target} is "
-            f"on the same node. Run `swarmctl volume move {short_volume_name(row.name)}`"
+            f"The {describe_data(view, row.name)} can't be backed up, because the target {target} "
+            f"is on the same node. Run `swarmctl volume move {alias_of(view, row.name)}`"
         )
         yield _warning("backup", text, SERVICE_PATIENCE_NS)
     for row in (row for row in rows if row.backup.warning):
-        text = (
-            f"The {describe_volume(row.name)} was backed up, with a warning: {row.backup.warning}"
-        )
+        volume = describe_data(view, row.name)
+        text = f"The {volume} was backed up, with a warning: {row.backup.warning}"
         yield _warning("backup", text, 0, row.backup.attempted_at_ns)
     if not rows and view.running_tasks(service.id):
         text = "Nothing is backed up, because this service writes to no volume on its node's disk"

@@ -12,11 +12,11 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import holds, records
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.model.conditions import conditions_of, is_blocked
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import data_of, is_desired_running, is_terminal
 from swarm.model.transfers import describe_transfer
-from swarm.model.volumes import describe_volume
 
 
 class Eviction(Enum):
@@ -36,7 +36,7 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
     """
     if data_of(task):
         if name := records.find_abandoned(view, task):
-            yield Eviction.VOLUME_ABANDONED, f"its {describe_volume(name)} was abandoned"
+            yield Eviction.VOLUME_ABANDONED, f"its {describe_data(view, name)} was abandoned"
         if (transfer := holds.hold_on(view, task)) is not None:
             yield Eviction.VOLUME_HELD, f"stopped for the {describe_transfer(transfer)}"
     node, demand = view.node(task.node_id), nodes.demand(view, task.service_id, task.revision)

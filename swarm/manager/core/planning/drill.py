@@ -17,12 +17,12 @@ from swarm.manager.core.scheduler.constraint import label_key, value_of
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
 from swarm.manager.core.validate import resolve
+from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.records import node_name, unique_name
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_backup
 from swarm.model.units import ellipsis, join_names
-from swarm.model.volumes import short_volume_name
 
 _VOLUMES_SHOWN_MAX = 100
 _SHOWN_LENGTH_MAX = 80
@@ -138,7 +138,7 @@ def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
     rows = [row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted]
     for row in sorted(rows, key=lambda row: (row.backup.last.taken_at_ns, row.id)):
         if has_data_to_copy(view, row):
-            name = f"{short_volume_name(row.name)} on {node_name(view, row.name, row.node_id)}"
+            name = f"{alias_of(view, row.name)} on {node_name(view, row.name, row.node_id)}"
             names_by_age.setdefault(describe_backup(row.backup, now_ns), []).append(name)
     for age, names in names_by_age.items():
         yield f"Volumes with {age}: {join_names(names, _VOLUMES_SHOWN_MAX)}."

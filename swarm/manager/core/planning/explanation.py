@@ -38,6 +38,7 @@ from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.volume_writers import warn_of_writers
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
 from swarm.model.autoscaling import describe_autoscaling, policy_of
@@ -56,7 +57,6 @@ from swarm.model.tasks import (
 )
 from swarm.model.units import format_duration
 from swarm.model.updates import awaits_promotion, describe_canary
-from swarm.model.volumes import describe_volume
 
 _PLACED_MAX = 100
 _FAILING_MAX = 20
@@ -355,7 +355,7 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, 
         return f"It would not start there today, because the node {refused}."
     for name, node_ids in affinity.node_ids_by_volume.items() if affinity is not None else ():
         if own.node.id in node_ids:
-            return f"Its {describe_volume(name)} is there."
+            return f"Its {describe_data(view, name)} is there."
     if affinity is not None and affinity.undecided:
         return f"It would not start again today, because {advice_for(view, nodes, task, ())}"
     if len(taking) == 1:

@@ -19,6 +19,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node
@@ -27,7 +28,7 @@ from swarm.model.reference import display_image
 from swarm.model.settings import BACKUP, DRILL, SHARED_VOLUMES
 from swarm.model.tasks import data_of, is_desired_running
 from swarm.model.units import join_names
-from swarm.model.volumes import describe_volume, is_folder, short_volume_name
+from swarm.model.volumes import is_folder
 
 # Every node has these paths, so a task that mounts one can start anywhere.
 _SYSTEM_PATHS = (
@@ -143,7 +144,7 @@ class Aftermath:
         for name, node_ids in node_ids_by_volume.items():
             if all(is_down(self.after.node(node_id)) for node_id in node_ids):
                 holders = join_names([self.after.node_name(node_id) for node_id in node_ids])
-                problem = f"its {describe_volume(name)} is only on {holders}."
+                problem = f"its {describe_data(self.before, name)} is only on {holders}."
                 record = records.get_record(self.before, name, node_ids[0]) or api.VolumeRecord()
                 return _stays_down(problem, self._advise_on_backup(task, record))
         advice = explain.advice_for(self.after, self._nodes, task, ())
@@ -154,7 +155,7 @@ class Aftermath:
             return f"Keep the data on a file server, or in a volume with backups, or {_ACCEPT}."
         is_labelled = backup_target_of(self.before.current_spec(task.service_id))
         if is_labelled and not record.backup.HasField("last"):
-            name = short_volume_name(record.name)
+            name = alias_of(self.before, record.name)
             return f"It has no backup yet. Run `swarmctl volume backup {name}`, and then {_ACCEPT}."
         if not record.backup.HasField("last"):
             return f"It has no backup. Add the label {BACKUP.label}, and then {_ACCEPT}."
@@ -162,8 +163,8 @@ class Aftermath:
         if target is not None and target.node_id in self.lost_ids:
             return f"Its backups in {target.name} are lost too. Use a target elsewhere."
         return (
-            f"`swarmctl volume restore {short_volume_name(record.name)}` would bring back its last "
-            f"backup. If that is enough, {_ACCEPT}."
+            f"`swarmctl volume restore {alias_of(self.before, record.name)}` would bring back its "
+            f"last backup. If that is enough, {_ACCEPT}."
         )
 
     def _check_image(self, task: api.Task, kept: Collection[api.Task]) -> api.DrillFinding | None:

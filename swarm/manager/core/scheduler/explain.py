@@ -19,11 +19,11 @@ from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.tasks import is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
-from swarm.model.volumes import describe_volume, short_volume_name
 
 _SUMMARIES = {
     Reason.NOT_AVAILABLE: "{} not available for new tasks",
@@ -141,17 +141,19 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     if not affinity.node_ids_by_volume:
         node_id, name = next(iter(affinity.abandoned_by_node.items()))
         return (
-            f"{describe_volume(name)} on {records.node_name(view, name, node_id)} is abandoned. To "
-            f"use it again, run `swarmctl volume abandon --undo {short_volume_name(name)}`."
+            f"{describe_data(view, name)} on {records.node_name(view, name, node_id)} is "
+            "abandoned. To use it again, run `swarmctl volume abandon --undo "
+            f"{alias_of(view, name)}`."
         )
     where = ", and ".join(
-        f"{describe_volume(name)} is on {' or '.join(_describe_node(view, name, i) for i in ids)}"
+        f"{describe_data(view, name)} is on "
+        f"{' or '.join(_describe_node(view, name, i) for i in ids)}"
         for name, ids in affinity.node_ids_by_volume.items()
     )
     if any(map(_takes_tasks, map(view.node, affinity.select_nodes()))):
         # The volume's node is busy rather than down, so don't suggest abandoning the volume.
         return where
-    names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))
+    names = " ".join(alias_of(view, name) for name in affinity.node_ids_by_volume)
     holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
     if all(map(_takes_tasks, holders)):
         return f"{where}. One node must have them all, so move a volume or split the service."
@@ -168,7 +170,7 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         for name, node_ids in affinity.node_ids_by_volume.items()
         if not all(_takes_tasks(view.node(node_id)) for node_id in node_ids)
     ]
-    first = short_volume_name(stuck[0])
+    first = alias_of(view, stuck[0])
     if all(node is not None and _is_closed(node) for node in holders):
         move = f", or elsewhere after `swarmctl volume move {first}`"
         move = "" if any(map(is_down, holders)) else move
@@ -184,7 +186,7 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         )
     return (
         f"{where}. {advice} elsewhere without this data{instead} run "
-        f"`swarmctl volume abandon {' '.join(map(short_volume_name, stuck))}`."
+        f"`swarmctl volume abandon {' '.join(alias_of(view, name) for name in stuck)}`."
     )
 
 
@@ -211,16 +213,17 @@ def _find_successor(view: View, holders: Iterable[api.Node | None], name: str) -
 
 def _volume_question(view: View, name: str, node_ids: Sequence[str]) -> str:
     hostnames = [records.node_name(view, name, node_id) for node_id in node_ids[:_NODES_SHOWN]]
-    short = short_volume_name(name)
+    short = alias_of(view, name)
     if len(node_ids) > 1:
         return (
-            f"{describe_volume(name)} exists on {', '.join(hostnames)}. Say which one to use with "
-            f"`swarmctl volume choose --node NODE {short}`. For several replicas, repeat --node."
+            f"{describe_data(view, name)} exists on {', '.join(hostnames)}. Say which one to use "
+            f"with `swarmctl volume choose --node NODE {short}`. For several replicas, repeat "
+            "--node."
         )
     return (
-        f"{describe_volume(name)} exists on {hostnames[0]}, but this cluster didn't put it there. "
-        f"Use it with `swarmctl volume choose --node {hostnames[0]} {short}`, or start with an "
-        f"empty one elsewhere with `swarmctl volume abandon {short}`."
+        f"{describe_data(view, name)} exists on {hostnames[0]}, but this cluster didn't put it "
+        f"there. Use it with `swarmctl volume choose --node {hostnames[0]} {short}`, or start with "
+        f"an empty one elsewhere with `swarmctl volume abandon {short}`."
     )
 
 

@@ -13,12 +13,13 @@ from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import group_of, mounted_by
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import is_desired_running, is_terminal
-from swarm.model.volumes import describe_volume, writable_sources
+from swarm.model.volumes import writable_sources
 
 
 def find_writers(view: View, copy: api.Transfer) -> list[api.Service]:
@@ -42,7 +43,7 @@ def list_obstacles(view: View, copy: api.Transfer) -> Iterator[str]:
     source, name = copy.volumes
     record = records.get_record(view, source, copy.node_id) or api.VolumeRecord()
     if record.expiry.phase == api.EXPIRY_PHASE_DELETING:
-        yield f"The {describe_volume(source)} has expired, and its node is deleting it."
+        yield f"The {describe_data(view, source)} has expired, and its node is deleting it."
     yield from _check_name_free(view, name, copy.node_id)
     yield from _check_writers(view, copy)
     for task, written in _list_writes(view, copy.node_id):
@@ -53,7 +54,7 @@ def list_obstacles(view: View, copy: api.Transfer) -> Iterator[str]:
         is_late = written == source and copy.phase > api.TRANSFER_PHASE_STOPPING
         if is_inside or is_around or is_late:
             yield (
-                f"Service {task.service_name} writes to the {describe_volume(written)}, so the "
+                f"Service {task.service_name} writes to the {describe_data(view, written)}, so the "
                 "copy could be incomplete. Stop that service first."
             )
 
@@ -94,7 +95,7 @@ def _check_name_free(view: View, name: str, node_id: str) -> Iterator[str]:
 def _check_writers(view: View, copy: api.Transfer) -> Iterator[str]:
     for service in find_writers(view, copy):
         name, spec = service.name, view.current_spec(service.id)
-        writes = f"{name} writes to the {describe_volume(copy.volumes[0])}"
+        writes = f"{name} writes to the {describe_data(view, copy.volumes[0])}"
         if is_per_node(spec):
             yield (
                 f"The global service {writes}, and can't be scaled to 0. Remove it first with "

@@ -16,6 +16,7 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers import copies
 from swarm.manager.core.transfers.turns import find_waiting_restores
 from swarm.manager.core.volumes import marks, records
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import (
     Group,
     backup_target_of,
@@ -24,7 +25,7 @@ from swarm.manager.core.volumes.groups import (
 )
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_copy, is_in_place, is_running
-from swarm.model.volumes import describe_volume, writable_sources
+from swarm.model.volumes import writable_sources
 
 _REASONS_SHOWN = 3
 
@@ -91,7 +92,7 @@ def _check_source(view: View, transfer: api.Transfer) -> Iterator[str]:
     for name in transfer.volumes:
         record = records.get_record(view, name, transfer.node_id)
         if record is None or record.abandoned:
-            yield f"The {describe_volume(name)} was removed, moved or abandoned meanwhile."
+            yield f"The {describe_data(view, name)} was removed, moved or abandoned meanwhile."
         elif marks.is_disputed(record):
             yield f"The {marks.describe_dispute(view, record)}"
 
@@ -102,7 +103,7 @@ def _check_replaced(view: View, transfer: api.Transfer) -> Iterator[str]:
         used = [row for row in records.records_named(view, name) if _is_in_use(row)]
         if used and all(row.node_id != transfer.node_id for row in used):
             yield (
-                f"Tasks use a {describe_volume(name)} on "
+                f"Tasks use a {describe_data(view, name)} on "
                 f"{records.node_name(view, name, used[0].node_id)} now. To replace that one, name "
                 "it with --node."
             )
@@ -137,7 +138,7 @@ def _check_movable(view: View, transfer: api.Transfer, group: Group) -> Iterator
     if transfer.by_drain and not node.spec.drain.move_volumes:
         yield f"The drain of {hostname_of(node)} has ended."
     if added := sorted({*group.volumes} - {*transfer.volumes}):
-        yield f"Tasks now mount {describe_volume(added[0])} too. Start the move again."
+        yield f"Tasks now mount {describe_data(view, added[0])} too. Start the move again."
     for replica in group.replicas:
         name = replica.service.name
         if not replica.slot:
@@ -183,7 +184,7 @@ def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:
     for volume in group.volumes:
         record = records.get_record(view, volume, info.node.id) or api.VolumeRecord()
         if _is_in_use(record) or any(task.slot for task in records.users_of(view, record)):
-            return f"{name} has its own {describe_volume(volume)}."
+            return f"{name} has its own {describe_data(view, volume)}."
     if reason := explain_rejection(info, "", NO_DEMAND):
         return f"{name} {reason}."
     for replica in group.replicas:

@@ -8,9 +8,10 @@ from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.manager.core.validate.volumes import check_volume_name
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.model.limits import COPY_SOURCE_LENGTH_MAX
 from swarm.model.units import join_names
-from swarm.model.volumes import describe_volume, is_folder, short_volume_name
+from swarm.model.volumes import is_folder, short_volume_name
 
 
 def find_source(view: View, reference: str) -> tuple[str, str]:
@@ -62,14 +63,14 @@ def _find_only_node(view: View, name: str) -> str:
     node_ids = node_ids or [node.id for node in records.find_unrecorded(view, name)]
     if not node_ids:
         raise InvalidRequest(
-            f"The cluster uses no {describe_volume(name)}. See `swarmctl volume ls`, or name its "
-            f"node with --from NODE:{name}.",
+            f"The cluster uses no {describe_data(view, name)}. See `swarmctl volume ls`, or name "
+            f"its node with --from NODE:{name}.",
             ErrorCode.NOT_FOUND,
         )
     if len(node_ids) > 1:
         nodes = sorted(records.node_name(view, name, node_id) for node_id in node_ids)
         raise InvalidRequest(
-            f"There is a {describe_volume(name)} on {join_names(nodes)}. Choose one with --from "
-            f"NODE:{short_volume_name(name)}."
+            f"There is a {describe_data(view, name)} on {join_names(nodes)}. Choose one with "
+            f"--from NODE:{short_volume_name(name)}."
         )
     return node_ids[0]

@@ -13,9 +13,10 @@ from swarm.manager.core.store.objects import deletion_of, hostname_of, replaceme
 from swarm.manager.core.validate import objects, volume_choices
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
-from swarm.model.volumes import describe_volume, is_folder, short_volume_name
+from swarm.model.volumes import is_folder
 
 
 def join(
@@ -94,7 +95,7 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
     stop = f" To stop the service until {name} is back, add --stop-stateful." if stays else ""
     warnings = {
         task.service_id: f"Service {task.service_name} can't move, because its "
-        f"{describe_volume(record.name)} is on {name}. {outcome}"
+        f"{describe_data(view, record.name)} is on {name}. {outcome}"
         + (" Bind mounts aren't copied." if is_folder(record.name) else remedy)
         + stop
         for task in view.tasks_of_node(node.id)
@@ -145,7 +146,7 @@ def remove(
     if not abandon_volumes and (data := _find_data(view, node_id)):
         advice = "If the machine will join again, remove the node afterwards."
         if saved := [row.name for row in data if row.backup.HasField("last")]:
-            restore = f"swarmctl volume restore {short_volume_name(saved[0])}"
+            restore = f"swarmctl volume restore {alias_of(view, saved[0])}"
             advice = f"If the machine is lost, switch it off and run `{restore}` first."
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "

@@ -18,6 +18,7 @@ from swarm.manager.core.validate.copy_sources import find_source
 from swarm.manager.core.validate.volume_choices import find_on_node, full_name
 from swarm.manager.core.validate.volumes import check_volume_name
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.containers import is_container
@@ -53,6 +54,10 @@ class Subject:
             raise InvalidRequest("Bind mounts aren't copied. Keep the data in a volume.")
         return full_name(self.view, self.reference)
 
+    @property
+    def description(self) -> str:
+        return describe_data(self.view, self.name)
+
     @cached_property
     def record(self) -> api.VolumeRecord | None:
         """The record of the copy that tasks use, or None if there is none."""
@@ -64,8 +69,7 @@ class Subject:
         if len(rows) > 1:
             nodes = sorted(records.node_name(self.view, row.name, row.node_id) for row in rows)
             raise InvalidRequest(
-                f"There is a {describe_volume(self.name)} on {join_names(nodes)}. Choose one with "
-                "--node."
+                f"There is a {self.description} on {join_names(nodes)}. Choose one with --node."
             )
         return rows[0] if rows else None
 
@@ -103,7 +107,7 @@ class Subject:
                 "`swarmctl volume choose`."
             )
         raise InvalidRequest(
-            f"No task has used a {describe_volume(self.name)} on a node's own disk. {hint}",
+            f"No task has used a {self.description} on a node's own disk. {hint}",
             ErrorCode.NOT_FOUND,
         )
 
@@ -119,7 +123,7 @@ class Subject:
         replica = self.group.backed_up_by
         if record is None and not self.group.replicas:
             raise InvalidRequest(
-                f"This cluster doesn't know the {describe_volume(self.name)}. Say where its "
+                f"This cluster doesn't know the {self.description}. Say where its "
                 "backups are with --from TARGET/SERVICE.",
                 ErrorCode.NOT_FOUND,
             )
@@ -160,7 +164,7 @@ def new_move(view: View, request: api.CreateTransferRequest, key: str) -> api.Tr
             transfer.warning = f"The container {name} takes along only the files in its volumes."
     to_node_id = resolve.node(view, request.to_node).id if request.to_node else ""
     if to_node_id == node_id:
-        raise FailedPrecondition(f"The {describe_volume(subject.name)} is on that node already.")
+        raise FailedPrecondition(f"The {subject.description} is on that node already.")
     return _checked(view, transfer, to_node_id)
 
 
@@ -220,7 +224,8 @@ def new_restore_of_kept(
     """
     kept = _find_kept(view, found, request.kept_id)
     sources = sorted({*kept.volumes})
-    named = [one for one in sources if request.volume in ("", one, short_volume_name(one))]
+    wanted = full_name(view, request.volume)
+    named = [one for one in sources if wanted in ("", one, short_volume_name(one))]
     if not named or (request.as_name and len(named) > 1):
         raise InvalidRequest(
             f"The kept folder {kept.id} has {name_volumes(sources)}. To restore one of them under "
@@ -287,7 +292,7 @@ def _choose_backup(
     if not fitting:
         raise InvalidRequest(
             f"{origin} has no backup {f'{prefix} ' if prefix else ''}of the "
-            f"{describe_volume(subject.name)}. See `swarmctl volume backups --from {origin}`.",
+            f"{subject.description}. See `swarmctl volume backups --from {origin}`.",
             ErrorCode.NOT_FOUND,
         )
     if prefix and len(fitting) > 1:
@@ -297,7 +302,7 @@ def _choose_backup(
     own = [one for one in fitting if one.series == series]
     if not (own or prefix) and subject.has_siblings:
         raise InvalidRequest(
-            f"The backups of the {describe_volume(subject.name)} may be those of other replicas. "
+            f"The backups of the {subject.description} may be those of other replicas. "
             f"Add the ID of one from `swarmctl volume backups --from {origin}`."
         )
     return (own or fitting)[-1]

@@ -18,7 +18,7 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import anonymous, records
-from swarm.manager.core.volumes.anonymous import alias_of, describe_volume
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.model.volumes import (
     belongs_at,
     clean_path,
@@ -151,7 +151,7 @@ class _Data:
         if not (mount and _is_at(mount, path)) or is_anonymous_mount(mount):
             name = self._find_anonymous(path)
         if self._is_outdated(name):
-            found = f"older data, because the {describe_volume(self.view, name)} lacks later writes"
+            found = f"older data, because the {describe_data(self.view, name)} lacks later writes"
             yield self._refuse(path, found, "")
         elif not self._has_data(name) and (self.old or mount):
             is_free = mount and is_local_volume(mount) and not self._find_copies(name)
@@ -159,7 +159,7 @@ class _Data:
         elif not (any(map(self._is_related, self._find_copies(name))) or (name and not self.old)):
             yield HiddenData(
                 f"Service {self.writer.service_name} no longer has the "
-                f"{describe_volume(self.view, self.record.name)} at {path}. Its data is kept.",
+                f"{describe_data(self.view, self.record.name)} at {path}. Its data is kept.",
                 is_refused=False,
             )
 
@@ -234,7 +234,7 @@ class _Data:
         source = source or (f"{self.record.hostname}:{name}" if is_folder(name) else alias)
         copy = f"`swarmctl volume create --from {source} {new_name or 'NAME'}`"
         return HiddenData(
-            f"At {path}, service {service} has the {describe_volume(view, name)}, and would find "
+            f"At {path}, service {service} has the {describe_data(view, name)}, and would find "
             f"{found}. To take the data along, run {copy}"
             f"{' first' if new_name else ' and mount NAME there'}. To start without it, run "
             f"`swarmctl volume abandon --service {service} {alias}` first."

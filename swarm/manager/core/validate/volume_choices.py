@@ -10,6 +10,7 @@ from swarm.manager.core.store.objects import replacement_of, wrap
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.visible_data import consent_of
 from swarm.manager.core.volumes import anonymous, records
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_conflict, has_ended
@@ -163,7 +164,7 @@ def describe_all(view: View, rows: Collection[api.VolumeRecord]) -> str:
 
 
 def _describe(view: View, row: api.VolumeRecord) -> str:
-    text = f"{describe_volume(row.name)} on {_hostname_of(view, row)}"
+    text = f"{describe_data(view, row.name)} on {_hostname_of(view, row)}"
     writers = list(dict.fromkeys(writer.service_name for writer in reversed(row.writers)))
     if writers:
         text += f", written by {join_names(writers, _SHOWN_MAX)}"

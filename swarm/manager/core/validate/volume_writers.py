@@ -12,6 +12,7 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.model.autoscaling import most_replicas
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_scaled_to_zero
@@ -34,7 +35,7 @@ def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> Non
     for volume in filter(before.__contains__, _common_data(view, new)):
         raise FailedPrecondition(
             f"Service {name} can't have {most_replicas(new)} replicas, because all of them "
-            f"would write to {describe_volume(volume)}. That destroys a database. {_ALLOW}"
+            f"would write to {describe_data(view, volume)}. That destroys a database. {_ALLOW}"
         )
 
 
@@ -87,7 +88,7 @@ def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     replicas = most_replicas(spec) or spec.replicated_job.max_concurrent
     if common and replicas > 1:
         yield (
-            f"{replicas} replicas write to {describe_volume(common[0])}. Replicas on one node "
+            f"{replicas} replicas write to {describe_data(view, common[0])}. Replicas on one node "
             f"share its files, and each other node has separate files. {_ALLOW}"
         )
     rows = records.records_written_by(view, spec.annotations.name, 1)
@@ -95,7 +96,8 @@ def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     if data and api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order):
         yield (
             "With the order start-first, the old and the new task write to "
-            f"{describe_volume(data[0])} at the same time. Use stop-first for a database. {_ALLOW}"
+            f"{describe_data(view, data[0])} at the same time. Use stop-first for a database. "
+            f"{_ALLOW}"
         )
     for volume in volumes:
         if twin := _find_twin(view, spec, volume):

@@ -17,7 +17,12 @@ from swarm.model.modes import is_job, is_per_node
 from swarm.model.stacks import stack_of_annotations
 from swarm.model.tasks import slot_key_of
 from swarm.model.units import NS_PER_HOUR
-from swarm.model.volumes import belongs_at, is_anonymous_mount, is_folder, short_volume_name
+from swarm.model.volumes import (
+    belongs_at,
+    describe_volume,
+    is_anonymous_mount,
+    short_volume_name,
+)
 
 # A volume without a service stays this long, so that a mistake on a Friday can still be undone.
 KEEP_DAYS = 7
@@ -127,9 +132,9 @@ def alias_of(view: View, name: str) -> str:
     return f"{alias}@{short_volume_name(name)}" if is_shared else alias
 
 
-def describe_volume(view: View, name: str) -> str:
+def describe_data(view: View, name: str) -> str:
     """Return a text such as "volume data", "volume blog_redis:/data" or "folder /srv/data"."""
-    return f"folder {name}" if is_folder(name) else f"volume {alias_of(view, name)}"
+    return describe_volume(alias_of(view, name))
 
 
 def find_by_alias(view: View, alias: str) -> set[str]:

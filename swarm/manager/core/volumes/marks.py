@@ -12,7 +12,7 @@ from swarm import api
 from swarm.manager.core.store import Draft, View
 from swarm.manager.core.store.kinds import by_awaited_marks, by_disputing_node, by_node
 from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.anonymous import alias_of, describe_volume
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.model.limits import VOLUME_DISPUTES_MAX, VOLUME_MARKS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.units import join_names
@@ -99,7 +99,7 @@ def describe_dispute(view: View, record: api.VolumeRecord) -> str:
     rivals = [records.node_name(view, name, i) for i in record.disputed_by if i != record.node_id]
     news = f"{join_names(rivals)} reports a newer copy" if rivals else "it was abandoned later"
     return (
-        f"{describe_volume(view, name)} is on {records.node_name(view, name, record.node_id)} in "
-        f"the cluster's restored state, but {news}. Say which node has the right data with "
+        f"{describe_data(view, view, name)} is on {records.node_name(view, name, record.node_id)} "
+        f"in the cluster's restored state, but {news}. Say which node has the right data with "
         f"`swarmctl volume choose --node NODE {alias_of(view, name)}`."
     )
