@@ -185,6 +185,8 @@ swarmctl volume ls
 swarmctl volume inspect db_data
 # Let a service start without its data if the node with the volume is lost
 swarmctl volume abandon --force db_data
+# Allow the next change of db to replace this volume with an empty one
+swarmctl volume abandon --service db db_data
 # Use the data on node n1 if several nodes have a volume of this name
 swarmctl volume choose --node n1 db_data
 # Delete a volume and its data, without asking

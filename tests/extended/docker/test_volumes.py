@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.extended.nodes.test_image_volume import (
     keeps_its_rows,
-    loses_its_volume_when_it_is_removed,
+    keeps_its_volume_until_it_is_pruned,
 )
 from tests.integration.test_volumes import create, volumes
 from tests.support.cluster import Clusters
@@ -40,7 +40,7 @@ def test_a_database_keeps_its_rows_on_an_engine(clusters: Clusters, tmp_path: Pa
     cluster.do("local", "kill", "--daemon-only", "--all")
     cluster.do("local", "start", "--all")
     assert cluster.rows_of("db") == 5
-    loses_its_volume_when_it_is_removed(cluster)
+    keeps_its_volume_until_it_is_pruned(cluster)
 
 
 def test_task_waits_for_a_container_outside_the_cluster(clusters: Clusters, dockerd: Path) -> None:

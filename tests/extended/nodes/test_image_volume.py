@@ -43,9 +43,14 @@ def keeps_its_rows(cluster: Cluster, tmp_path: Path) -> None:
     assert labels["com.docker.volume.anonymous"] == ""
 
 
-def loses_its_volume_when_it_is_removed(cluster: Cluster) -> None:
-    cluster.do("service", "rm", "db")
-    until(lambda: volumes(cluster) == set(), saying="the volume is gone with its service")
+def keeps_its_volume_until_it_is_pruned(cluster: Cluster) -> None:
+    (kept,) = volumes(cluster)
+    cluster.do("service", "update", "--mount-add", "target=/empty", "db")
+    assert len(volumes(cluster)) == 2
+    assert "kept for 7 days: db:/" in cluster.run("service", "rm", "db").stderr
+    until(lambda: volumes(cluster) == {kept}, saying="only the empty volume is gone")
+    assert "kept until" in cluster.do("volume", "ls")
+    until(lambda: kept[0] in cluster.do("volume", "prune", "-f"), saying="its containers are gone")
 
 
 def test_a_database_without_a_volume_option_keeps_its_rows(
@@ -56,4 +61,4 @@ def test_a_database_without_a_volume_option_keeps_its_rows(
     cluster.do("local", "kill", "--all")  # Simulate a power failure.
     cluster.do("local", "start", "--all")
     until(lambda: cluster.rows_of("db") == 6, saying="another task after the power cut")
-    loses_its_volume_when_it_is_removed(cluster)
+    keeps_its_volume_until_it_is_pruned(cluster)
