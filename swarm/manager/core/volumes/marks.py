@@ -99,7 +99,7 @@ def describe_dispute(view: View, record: api.VolumeRecord) -> str:
     rivals = [records.node_name(view, name, i) for i in record.disputed_by if i != record.node_id]
     news = f"{join_names(rivals)} reports a newer copy" if rivals else "it was abandoned later"
     return (
-        f"{describe_data(view, view, name)} is on {records.node_name(view, name, record.node_id)} "
+        f"{describe_data(view, name)} is on {records.node_name(view, name, record.node_id)} "
         f"in the cluster's restored state, but {news}. Say which node has the right data with "
         f"`swarmctl volume choose --node NODE {alias_of(view, name)}`."
     )
