@@ -45,7 +45,8 @@ class UpdateInvariants:
         self._check_parallelism(changes)
 
     def _check_parallelism(self, changes: Sequence[StoreChange]) -> None:
-        made = set(map(slot_key, created_tasks(changes)))
+        # A failover takes no turn. It may overtake the report that the replica's update has ended.
+        made = {slot_key(task) for task in created_tasks(changes) if not task.stranded_id}
         # A starting task that is moved to the new revision isn't replaced, so it needs no turn.
         relabelled = {
             slot_key(new) for old, new in task_updates(changes) if old.revision != new.revision
