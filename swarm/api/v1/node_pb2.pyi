@@ -314,8 +314,11 @@ class VolumeMark(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     ABANDONED_FIELD_NUMBER: _builtins.int
     SLOTS_FIELD_NUMBER: _builtins.int
+    HAS_LINEAGE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     abandoned: _builtins.bool
+    has_lineage: _builtins.bool
+    """True if `volume create --from` has copied the volume, or made it. The service may have moved on."""
     @_builtins.property
     def slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The slots of the replicas that have written to the volume."""
@@ -326,10 +329,11 @@ class VolumeMark(_message.Message):
         name: _builtins.str = ...,
         abandoned: _builtins.bool = ...,
         slots: _abc.Iterable[_builtins.int] | None = ...,
+        has_lineage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "name", b"name", "slots", b"slots"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "has_lineage", b"has_lineage", "name", b"name", "slots", b"slots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -28,6 +28,7 @@ def marks_by_node(record: object) -> dict[str, api.VolumeMark]:
         return {}
     mark = api.VolumeMark(name=record.name, slots=sorted(_slots_of(record)))
     own = copy_with(mark, abandoned=record.abandoned or record.node_id in record.disputed_by)
+    own.has_lineage = bool(record.lineage)
     return dict.fromkeys(record.disputed_by if is_disputed(record) else (), mark) | {
         record.node_id: own
     }
@@ -71,7 +72,7 @@ def _find_contradicted(
 ) -> Iterator[api.VolumeRecord]:
     own = records.get_record(view, mark.name, node_id)
     if own is not None and _counts(own):
-        if mark.abandoned:
+        if mark.abandoned or (mark.has_lineage and not own.lineage):
             yield own
     elif not mark.abandoned:
         for other in list(filter(_counts, records.records_named(view, mark.name))):
@@ -97,7 +98,9 @@ def describe_dispute(view: View, record: api.VolumeRecord) -> str:
     """Say why the data may be outdated, and how to decide. The text starts in lower case."""
     name = record.name
     rivals = [records.node_name(view, name, i) for i in record.disputed_by if i != record.node_id]
-    news = f"{join_names(rivals)} reports a newer copy" if rivals else "it was abandoned later"
+    news = "it was abandoned later, or copied into a volume that the service should now mount"
+    if rivals:
+        news = f"{join_names(rivals)} reports a newer copy"
     return (
         f"{describe_data(view, name)} is on {records.node_name(view, name, record.node_id)} "
         f"in the cluster's restored state, but {news}. Say which node has the right data with "

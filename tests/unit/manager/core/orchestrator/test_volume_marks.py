@@ -7,6 +7,7 @@ from swarm.manager.core import recovery
 from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.store import Store
 from swarm.manager.core.volumes import marks, records
+from swarm.model.messages import copy_with
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ABANDON,
     ANONYMOUS,
@@ -102,6 +103,16 @@ def test_old_node_remembers_while_the_new_one_is_down(cluster, volume):
     cluster.pass_time(6)
     assert node_of(cluster, "db") == "a"
     assert not read_disks(cluster)["a"].marks[0].abandoned
+
+
+def test_service_does_not_return_to_the_original_of_a_copy(cluster, volume):
+    backup, record = back_up(cluster), records.get_record(cluster.store, volume, "a")
+    cluster.propose(lambda draft: draft.replace(copy_with(record, lineage=record.id)))
+    disks = read_disks(cluster)
+    restore(cluster, backup)
+    connect(cluster, disks)
+    crash(cluster, "db")
+    assert "or copied into a volume" in cluster.pending("db")
 
 
 def test_task_that_the_backup_has_assigned_does_not_start(cluster, volume):
