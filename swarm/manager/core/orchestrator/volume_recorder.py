@@ -19,7 +19,7 @@ from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
-from swarm.model.volumes import is_anonymous_name, writable_sources
+from swarm.model.volumes import anonymous_name, is_anonymous_name, writable_sources
 
 
 class Recorder(Controller):
@@ -144,7 +144,7 @@ def _record_use(draft: Draft, task: api.Task, old: api.VolumeRecord, *, is_named
         if old.lineage:
             record.written_at_ns = max(old.written_at_ns, task.meta.created_at_ns)
         if old.service_id and not is_terminal(task):
-            record.created, record.target = True, old.target or _target_of(task, old.name)
+            record.created, record.target = True, old.target or _target_of(task, old)
             if not is_named and draft.service(task.service_id) is not None:
                 record.stack = stack_of(draft.current_spec(task.service_id).annotations.labels)
                 records.add_writer(record, task, is_certain=True)
@@ -156,14 +156,23 @@ def _record_unused(draft: Draft, task: api.Task, node: api.Node) -> None:
     """Record anonymous volumes that a removed service has only prepared, so that they expire."""
     names = task.status.data if draft.service(task.service_id) is None else ()
     for name in filter(is_anonymous_name, names):
-        if name in task.status.targets and not records.records_named(draft, name):
+        is_new = name in task.status.targets and not records.records_named(draft, name)
+        if is_new and _has_room(draft, task):
             record = records.new_record(name, node)
             record.service_id, record.slot = task.service_id, task.slot
             draft.create(record)
 
 
-def _target_of(task: api.Task, name: str) -> str:
-    target = task.status.targets.get(name, "")
+def _has_room(view: View, task: api.Task) -> bool:
+    return len(anonymous.find_in_slot(view, task.service_id, task)) < IMAGE_VOLUMES_MAX
+
+
+def _target_of(task: api.Task, record: api.VolumeRecord) -> str:
+    """Return the path that the task reports for an anonymous volume, or "" if it is invalid."""
+    target = task.status.targets.get(record.name, "")
+    # With a forged path, the replica would mount another service's volume on its next node.
+    if record.slot and record.name != anonymous_name(record.service_id, str(record.slot), target):
+        return ""
     return target if target.isprintable() and len(target) <= VOLUME_TARGET_MAX else ""
 
 
@@ -187,15 +196,15 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
     spec = draft.spec(task.service_id, task.revision) or api.ServiceSpec()
     record = records.reopen_record(old, name, node)
     if is_anonymous_name(name):
-        is_full = len(anonymous.find_in_slot(draft, task.service_id, task)) >= IMAGE_VOLUMES_MAX
         # A user may have named the volume before any task had written to it. It has no owner then.
         is_owned = old is not None and old.service_id
         others = filter(records.holds_data, records.records_named(draft, name) if task.slot else ())
         has_moved = is_terminal(task) and any(not row.abandoned for row in others)
-        if is_owned or is_full or has_moved or not _may_own(draft, task, name):
+        if is_owned or has_moved or not (_has_room(draft, task) and _claim_name(draft, task, name)):
             return
         record.service_id, record.service_name = task.service_id, task.service_name
-        record.slot, record.target = task.slot, _target_of(task, name)
+        record.slot = task.slot
+        record.target = _target_of(task, record)
         record.created, record.is_temporary = True, spec.HasField("remove_after_ns")
         record.stack = stack_of(spec.annotations.labels)
         anonymous.copy_owner(draft, record)
@@ -211,11 +220,20 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
     (draft.create if old is None else draft.replace)(record)
 
 
-def _may_own(view: View, task: api.Task, name: str) -> bool:
-    """Return False if the task's node claims a copy of another service's anonymous volume."""
-    first = next(iter(records.records_named(view, name)), api.VolumeRecord())
-    is_assigned = any(volume.name == name for volume in task.volumes)
-    return is_assigned or first.service_id in ("", task.service_id)
+def _claim_name(draft: Draft, task: api.Task, name: str) -> bool:
+    """Return False if the task's node claims a copy of another service's volume.
+
+    Names are predictable, so a hostile node may have been first. Its record is then deleted.
+    """
+    rows = list(records.records_named(draft, name))
+    if not rows or rows[0].service_id == task.service_id:
+        return True
+    if name == anonymous_name(task.service_id, str(task.slot), task.status.targets.get(name, "")):
+        for row in rows:
+            if row.service_id not in ("", task.service_id):
+                draft.delete(api.TABLE_VOLUME_RECORD, row.id)
+        return True
+    return rows[0].node_id == task.node_id or any(volume.name == name for volume in task.volumes)
 
 
 def _is_only_replica(view: View, task: api.Task) -> bool:

@@ -7,8 +7,10 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import volumes
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import RUN_LABEL
+from swarm.model.volumes import anonymous_name
 from tests.support.data_cluster import DataCluster, db
 
 
@@ -121,3 +123,31 @@ def test_restored_cluster_lets_no_kept_volume_expire() -> None:
 def test_path_that_a_shell_would_run_is_not_shown() -> None:
     cluster = with_row(db("/$(reboot)", replicas=2))
     assert [alias for alias in aliases(cluster) if ":" in alias] == ["g_db.2:/d", "g_db:/d"]
+
+
+def claim(cluster: DataCluster, task: api.Task, names: list[str], **fields) -> None:
+    """Report as a hostile node that the task has these volumes at /loot."""
+    status = copy_with(task.status, timestamp_ns=cluster.now_ns, **fields)
+    status.data.extend(names)
+    status.targets.update(dict.fromkeys(names, "/loot"))
+    change = api.TaskStatusChange(task_id=task.id, status=status)
+    cluster.request(api.Transaction(changes=[api.Change(task_status=change)]))
+
+
+def test_node_cannot_claim_a_volume_before_its_service() -> None:
+    cluster = DataCluster()
+    cluster.deploy(db(name="g_evil"), db(replicas=0))
+    name = anonymous_name(cluster.store.service_by_name("g_db").id, "1", "/d")
+    claim(cluster, cluster.task("g_evil"), [name])
+    assert aliases(cluster) == [name[:12], "g_evil:/d"]
+    cluster.deploy(db())
+    assert aliases(cluster) == ["g_db:/d", "g_evil:/d"]
+
+
+def test_task_that_never_started_leaves_limited_records() -> None:
+    cluster = with_row(db())
+    task = cluster.task()
+    cluster.silent.add(task.node_id)
+    cluster.remove_service(task.service_id)
+    claim(cluster, task, [f"{n:064x}" for n in range(IMAGE_VOLUMES_MAX + 1)], never_started=True)
+    assert len(aliases(cluster)) == IMAGE_VOLUMES_MAX
