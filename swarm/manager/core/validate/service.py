@@ -35,6 +35,7 @@ from swarm.manager.core.validate import (
 )
 from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.validate.backup_targets import warn_of_missing_target
+from swarm.manager.core.volumes import anonymous
 from swarm.model import defaults
 from swarm.model.autoscaling import most_replicas, policy_of
 from swarm.model.containers import is_container
@@ -258,6 +259,7 @@ def _replace_service(
     changes = [replacement_of(service)]
     if row is not None:
         changes.append(api.Change(create=api.Object(service_revision=row)))
+        changes += map(replacement_of, anonymous.rename_owner(view, service.id, spec))
         # Delete old revisions as part of the update, which saves a separate Raft log entry.
         changes += [
             deletion_of(api.TABLE_SERVICE_REVISION, revision_id(service.id, number))

@@ -13,8 +13,9 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_owner, by_volume_name, owner_name_of
 from swarm.model.containers import is_container
+from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
-from swarm.model.stacks import stack_of_annotations
+from swarm.model.stacks import stack_of, stack_of_annotations
 from swarm.model.tasks import slot_key_of
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import (
@@ -49,6 +50,7 @@ def inherits(view: View, spec: api.ServiceSpec, record: api.VolumeRecord) -> boo
     copies = view.find(api.VolumeRecord, by_volume_name, record.name)
     return (
         can_inherit(spec)
+        and owner_name_of(record) == spec.annotations.name
         and record.stack in ("", stack_of_annotations(spec.annotations))
         and is_per_node(spec) == (not record.slot)
         and not (record.is_temporary or record.expiry.phase == api.EXPIRY_PHASE_DELETING)
@@ -62,6 +64,19 @@ def owned_by(view: View, service: api.Service) -> Iterator[api.VolumeRecord]:
     for row in view.find(api.VolumeRecord, by_owner, service.name):
         if row.service_id != service.id and _is_owner(view, service.id, row):
             yield row
+
+
+def rename_owner(view: View, service_id: str, spec: api.ServiceSpec) -> Iterator[api.VolumeRecord]:
+    """Yield the changed records of a service's volumes, if the spec has another name or stack."""
+    service, name, stack = (
+        view.service(service_id),
+        spec.annotations.name,
+        stack_of(spec.annotations.labels),
+    )
+    old = view.current_spec(service_id).annotations
+    if service is not None and (old.name, stack_of(old.labels)) != (name, stack):
+        for row in owned_by(view, service):
+            yield copy_with(row, service_name=name, stack=stack)
 
 
 def _is_owner(view: View, service_id: str, record: api.VolumeRecord) -> bool:

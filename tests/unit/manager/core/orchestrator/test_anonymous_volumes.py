@@ -4,12 +4,12 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import volumes
+from swarm.manager.core.validate import service, volumes
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 from swarm.model.volumes import anonymous_name
 from tests.support.data_cluster import DataCluster, db
 
@@ -151,3 +151,33 @@ def test_task_that_never_started_leaves_limited_records() -> None:
     cluster.remove_service(task.service_id)
     claim(cluster, task, [f"{n:064x}" for n in range(IMAGE_VOLUMES_MAX + 1)], never_started=True)
     assert len(aliases(cluster)) == IMAGE_VOLUMES_MAX
+
+
+def update(cluster: DataCluster, **annotations) -> None:
+    key = cluster.task().service_id
+    spec = copy_with(cluster.store.current_spec(key))
+    spec.annotations.MergeFrom(api.Annotations(**annotations))
+    cluster.submit(service.update(cluster.store, key, 0, spec, "ann"))
+
+
+def test_heir_takes_its_volume_into_another_stack() -> None:
+    cluster = with_row(db())
+    cluster.down()
+    cluster.deploy(db())
+    update(cluster, labels={STACK_LABEL: "bank"})
+    key = cluster.task().service_id
+    for replicas in (0, 1):
+        cluster.scale(key, replicas)
+        cluster.skip_days(30)
+    assert cluster.rows() == ["row"]
+    cluster.remove_service(key)
+    cluster.deploy(db())
+    assert cluster.rows() == []
+
+
+def test_volume_of_a_renamed_container_has_the_new_name() -> None:
+    cluster = with_row(container())
+    update(cluster, name="g_old")
+    assert cluster.deploy(db("data:/d")) == ""
+    cluster.down()
+    assert aliases(cluster) == ["data", "g_old:/d"]
