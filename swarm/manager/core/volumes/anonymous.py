@@ -86,6 +86,13 @@ def _is_owner(view: View, service_id: str, record: api.VolumeRecord) -> bool:
 
 def mounted_by(view: View, task: api.Task) -> list[api.VolumeRecord]:
     """Return the records of the replica's anonymous volumes, except those that its spec covers."""
+    rows = _find_current(view, task)
+    spec = view.spec(task.service_id, task.revision) if rows else None
+    return [row for row in rows if spec is None or not is_covered(row, spec)]
+
+
+def _find_current(view: View, task: api.Task) -> list[api.VolumeRecord]:
+    """Return the records of the replica's anonymous volumes, with one volume for each path."""
     rows = find_in_slot(view, task.service_id, task)
     namesakes = find_in_slot(view, task.service_name, task)
     # If a path has had several volumes, the service's own counts, and else the newest.
@@ -94,8 +101,7 @@ def mounted_by(view: View, task: api.Task) -> list[api.VolumeRecord]:
         is_inherited = row.service_id != task.service_id and _is_owner(view, task.service_id, row)
         if is_inherited and name_by_target.setdefault(row.target or row.name, row.name) == row.name:
             rows.append(row)
-    spec = view.spec(task.service_id, task.revision) if rows else None
-    return [row for row in rows if spec is None or not is_covered(row, spec)]
+    return rows
 
 
 def find_in_slot(
@@ -132,7 +138,7 @@ def alias_of(view: View, name: str) -> str:
     """Return the name under which users see a volume, such as "blog_redis:/data".
 
     Replicas after the first have their slot in it: "blog_redis.2:/data". If several volumes would
-    share an alias, those without a service get "@" and the first digits of their name as a suffix.
+    share an alias, all except the one in use get "@" and their name's first digits as a suffix.
     """
     rows = view.find(api.VolumeRecord, by_volume_name, name)
     record = next(iter(rows), None)
@@ -141,8 +147,11 @@ def alias_of(view: View, name: str) -> str:
     owner = owner_of(view, record)
     service_name = owner.name if owner else owner_name_of(record)
     alias = f"{service_name}{f'.{record.slot}' if record.slot > 1 else ''}:{record.target}"
-    key = slot_key_of(service_name, record.slot, record.node_id)
-    rivals = () if owner else view.find(api.VolumeRecord, by_owner, key)
+    replica = api.Task(service_name=service_name, slot=record.slot, node_id=record.node_id)
+    if owner is None:
+        rivals = find_in_slot(view, service_name, replica)
+    else:
+        rivals = _find_current(view, copy_with(replica, service_id=owner.id))
     is_shared = any(row.target == record.target and row.name != name for row in rivals)
     return f"{alias}@{short_volume_name(name)}" if is_shared else alias
 

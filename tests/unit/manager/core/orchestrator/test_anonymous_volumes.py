@@ -181,3 +181,14 @@ def test_volume_of_a_renamed_container_has_the_new_name() -> None:
     assert cluster.deploy(db("data:/d")) == ""
     cluster.down()
     assert aliases(cluster) == ["data", "g_old:/d"]
+
+
+def test_older_of_two_inherited_volumes_has_a_suffix() -> None:
+    cluster = with_row(container())
+    ((_, name),) = cluster.disks
+    cluster.down()
+    cluster.deploy(container())
+    cluster.rows().append("newer")
+    cluster.down()
+    cluster.deploy(db())
+    assert aliases(cluster) == ["g_db:/d", f"g_db:/d@{name[:12]}"]
