@@ -8,6 +8,7 @@ from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.validate.visible_data import find_hidden_data, new_revisions
 from swarm.manager.core.volumes import anonymous
 from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.model.modes import is_per_node
 from swarm.model.units import join_names
 
 
@@ -46,6 +47,12 @@ def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
         yield (
             f"Service {name} gets back the data in {names}. To start empty, remove the service, "
             "and then the volume with `swarmctl volume rm`."
+        )
+    unfit = (one for one in left if is_per_node(spec) == bool(one.slot))
+    if anonymous.can_inherit(spec) and (names := _name_all(view, unfit)):
+        yield (
+            f"Service {name} starts without the data in {names}, because its mode has changed. "
+            "Copy the data with `swarmctl volume create --from` before it expires."
         )
 
 

@@ -192,3 +192,10 @@ def test_older_of_two_inherited_volumes_has_a_suffix() -> None:
     cluster.down()
     cluster.deploy(db())
     assert aliases(cluster) == ["g_db:/d", f"g_db:/d@{name[:12]}"]
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, None), (None, 1)])
+def test_service_with_another_mode_is_warned(before, after) -> None:
+    cluster = with_row(db(replicas=before))
+    cluster.down()
+    assert "starts without the data in g_db:/d" in cluster.deploy(db(replicas=after))
