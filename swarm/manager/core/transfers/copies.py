@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_writer, by_writing_service
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import group_of, mounted_by
@@ -44,7 +45,7 @@ def list_obstacles(view: View, copy: api.Transfer) -> Iterator[str]:
     record = records.get_record(view, source, copy.node_id) or api.VolumeRecord()
     if record.expiry.phase == api.EXPIRY_PHASE_DELETING:
         yield f"The {describe_data(view, source)} has expired, and its node is deleting it."
-    yield from _check_name_free(view, name, copy.node_id)
+    yield from _check_name_free(view, name, copy.node_id, record)
     yield from _check_writers(view, copy)
     for task, written in _list_writes(view, copy.node_id):
         is_inside = written.startswith(f"{source}/")
@@ -77,10 +78,12 @@ def stop_writers(ctx: PassContext, copy: api.Transfer) -> list[str]:
     return stopped
 
 
-def _check_name_free(view: View, name: str, node_id: str) -> Iterator[str]:
+def _check_name_free(
+    view: View, name: str, node_id: str, original: api.VolumeRecord
+) -> Iterator[str]:
     rows = records.records_named(view, name)
     node_ids = [
-        *(row.node_id for row in rows if row.node_id == node_id or not row.abandoned),
+        *(row.node_id for row in rows if row.node_id == node_id or _is_rival(row, original)),
         *(node.id for node in records.find_unrecorded(view, name)),
     ]
     if node_ids:
@@ -90,6 +93,13 @@ def _check_name_free(view: View, name: str, node_id: str) -> Iterator[str]:
         )
     if (view.get_by_name(api.Volume, name) or api.Volume()).options:
         yield f"Volume {name} has driver options, so it can't take a copy. Choose another name."
+
+
+def _is_rival(other: api.VolumeRecord, original: api.VolumeRecord) -> bool:
+    """Return False if another node's volume is abandoned, or is the copy for another replica."""
+    same_service = set(by_writing_service(other)) & set(by_writing_service(original))
+    same_replica = any(slot for _, slot in set(by_writer(other)) & set(by_writer(original)))
+    return not (other.abandoned or (other.lineage and same_service and not same_replica))
 
 
 def _check_writers(view: View, copy: api.Transfer) -> Iterator[str]:

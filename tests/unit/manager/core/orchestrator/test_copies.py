@@ -7,6 +7,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import transfers
 from swarm.manager.core.volumes.records import get_record
 from swarm.model.stacks import STACK_LABEL
+from tests.support.data_cluster import DataCluster, db
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ANONYMOUS,
     have,
@@ -152,3 +153,15 @@ def test_unsafe_copy_is_refused(cluster, source: str, name: str, error: str) -> 
     have(cluster, "b", "theirs")
     with pytest.raises(InvalidRequest, match=error):
         copy(cluster, source, name)
+
+
+@pytest.mark.parametrize("replicas", [2, None])
+def test_each_replica_gets_a_copy_of_the_same_name(replicas) -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("data:/d", replicas=replicas))
+    cluster.down()
+    for node in "ab":
+        copy(cluster, f"{node}:data")
+        work(cluster)
+    assert cluster.deploy(db("new:/d", replicas=replicas)) == ""
+    assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1}
