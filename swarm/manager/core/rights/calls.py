@@ -171,6 +171,8 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
             yield _Named(request.stack, f"change stack {request.stack}")
         case api.StackHistoryRequest():
             yield _Named(request.name, f"read stack {request.name}")
+        case api.ChooseVolumesRequest(service=name) if name:
+            yield _Named(stack_of_service_name(view, name), f"change service {name}")
         case _:
             for row in _find_changed(view, request):
                 yield _Named(stack_of_row(view, row), f"change {describe_row(row)}")

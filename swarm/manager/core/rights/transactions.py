@@ -28,6 +28,7 @@ from swarm.manager.core.store.kinds import by_image
 from swarm.manager.core.validate import images
 from swarm.manager.core.validate.registry import without_address
 from swarm.manager.core.volumes.groups import group_of
+from swarm.model.messages import copy_with
 from swarm.model.reasons import has_added
 from swarm.model.reference import image_key
 from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
@@ -64,6 +65,12 @@ def _check_change(
     if isinstance(old or new, api.Image):
         _check_image(view, user, change)
         return
+    if (
+        isinstance(old, api.VolumeRecord)
+        and isinstance(new, api.VolumeRecord)
+        and _is_own_consent(view, user, old, new)
+    ):
+        return
     if old is not None:
         require_stack(user, stack_of_row(view, old), f"change {describe_row(old)}")
     if new is None:
@@ -86,6 +93,21 @@ def _check_change(
             require_stack(user, stack_of_row(view, new), f"create {subject.name}")
             if isinstance(new, api.Volume) and (excess := find_excess(subject, new)):
                 raise refuse(user, *excess)
+
+
+def _is_own_consent(
+    view: View, user: api.User, old: api.VolumeRecord, new: api.VolumeRecord
+) -> bool:
+    """Return True if the change only says whether the user's services may leave the data.
+
+    They may have to leave a folder or a volume that belongs to no stack.
+    """
+    before, after = copy_with(old), copy_with(new)
+    writers = (*before.writers, *after.writers)
+    own = [w for w in writers if owns_stack(user, stack_of_service_name(view, w.service_name))]
+    for writer in own:
+        writer.may_leave_after = ""
+    return bool(own) and before == after
 
 
 def describe_row(row: StoreObject) -> str:

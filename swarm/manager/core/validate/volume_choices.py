@@ -64,6 +64,8 @@ def _changed_records(
     view: View, name: str, request: api.ChooseVolumesRequest
 ) -> Iterator[api.VolumeRecord]:
     stored = list(records.records_named(view, name))
+    if request.service and not any(request.service in by_writing_service(row) for row in stored):
+        return  # A deployer must not learn which folders other stacks have.
     unrecorded = [records.new_record(name, node) for node in records.find_unrecorded(view, name)]
     for row in unrecorded:
         row.adopted = True

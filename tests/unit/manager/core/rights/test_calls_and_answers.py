@@ -17,7 +17,7 @@ from swarm.manager.core import audit, ownership, rights
 from swarm.manager.core.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest, Refused
 from swarm.manager.core.rights import calls, visible_fields
-from swarm.manager.core.validate import objects
+from swarm.manager.core.validate import objects, volume_choices
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import MARKER, StacksWithUsers, spec_of, stack_request
@@ -284,3 +284,18 @@ def test_refusal_says_which_name_to_use(cluster: StacksWithUsers) -> None:
     assert not ownership.stack_of_row(cluster.store, row)
     with pytest.raises(Refused, match="Add `--name shop_NAME`, and `--network`"):
         cluster.write(cluster.deployer, lambda: objects.create(row, ""))
+
+
+def test_deployer_lets_only_own_services_leave_a_folder(cluster: StacksWithUsers) -> None:
+    def abandon(service: str) -> None:
+        request = api.ChooseVolumesRequest(names=["/srv"], service=service, force=True)
+        cluster.write(cluster.deployer, lambda: volume_choices.choose(cluster.store, request, ""))
+        call(cluster, request)
+
+    writers = [api.VolumeWriter(service_name=name, slot=1) for name in ("shop_web", "bank_db")]
+    row = api.VolumeRecord(id="/srv@n1", name="/srv", node_id="n1", writers=writers)
+    cluster.write(ROOT, lambda: objects.create(row, ""))
+    abandon("shop_web")
+    for service in ("bank_db", ""):
+        with pytest.raises(Refused):
+            abandon(service)
