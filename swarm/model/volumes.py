@@ -60,11 +60,11 @@ def anonymous_name(service_id: str, replica: str, target: str) -> str:
     return hashlib.sha256("\0".join((service_id, replica, clean_path(target))).encode()).hexdigest()
 
 
-def belongs_at(volume: api.VolumeRecord | api.TaskVolume, slot: int, target: str) -> bool:
+def belongs_at(volume: api.VolumeRecord | api.TaskVolume, replica: int | str, target: str) -> bool:
     """Return True if an anonymous volume has this path. For one of 0.2.0, only its name tells."""
     if volume.target:
         return volume.target == clean_path(target)
-    return volume.name == anonymous_name(volume.service_id, str(slot), target)
+    return volume.name == anonymous_name(volume.service_id, str(replica or ""), target)
 
 
 def clean_path(target: str) -> str:

@@ -76,9 +76,10 @@ def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
     if run.slot is None or not is_anonymous_mount(mount):
         return mount
     service_id = run.container.labels.get(SERVICE_LABEL, "")
-    known = (one.name for one in run.anonymous_volumes if belongs_at(one, run.slot, mount.target))
+    replica = str(run.slot or node)
+    known = (one.name for one in run.anonymous_volumes if belongs_at(one, replica, mount.target))
     named = deepcopy(mount)
-    named.source = next(known, anonymous_name(service_id, str(run.slot or node), mount.target))
+    named.source = next(known, anonymous_name(service_id, replica, mount.target))
     named.volume_labels.update(anonymous_volume_labels(service_id, run.slot))
     return named
 

@@ -154,7 +154,7 @@ class _Data:
             found = f"older data, because the {describe_data(self.view, name)} lacks later writes"
             yield self._refuse(path, found, "")
         elif not self._has_data(name) and (self.old or mount):
-            is_free = mount and is_local_volume(mount) and not self._find_copies(name)
+            is_free = mount and is_local_volume(mount) and not any(self._find_copies(name))
             yield self._refuse(path, "none of its data", name if is_free else "")
         elif not (any(map(self._is_related, self._find_copies(name))) or (name and not self.old)):
             yield HiddenData(
@@ -187,13 +187,16 @@ class _Data:
         """Return True if the volume has data, and the replica hasn't had it at another path."""
         if not name or name in map(self._name_of, self._old_mounts):
             return False
-        return bool(self._find_copies(name) or records.find_unrecorded(self.view, name))
+        return any(self._find_copies(name)) or any(
+            self.writer.slot or node.id == self.record.node_id
+            for node in records.find_unrecorded(self.view, name)
+        )
 
-    def _find_copies(self, name: str) -> list[api.VolumeRecord]:
-        """Return the records with data that the replica could start on."""
+    def _find_copies(self, name: str) -> Iterator[api.VolumeRecord]:
+        """Yield the records with data that the replica could start on."""
         own = records.get_record(self.view, name, self.record.node_id)
         rows = records.records_named(self.view, name) if self.writer.slot else filter(None, [own])
-        return [row for row in rows if _has_files(self.view, row)]
+        return (row for row in rows if _has_files(self.view, row))
 
     def _is_related(self, other: api.VolumeRecord) -> bool:
         return bool(other.lineage) and other.lineage == self.record.lineage

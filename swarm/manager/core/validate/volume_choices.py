@@ -32,7 +32,7 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
         raise InvalidRequest(f"Name at most {_NAMES_MAX} volumes and {_NAMES_MAX} nodes.")
     if request.action == api.VOLUME_ACTION_CHOOSE and not request.nodes:
         raise InvalidRequest("Say which node has the right data, with --node.")
-    names = dict.fromkeys(full_name(view, reference) for reference in request.names)
+    names = dict.fromkeys(_find_names(view, request))
     _check_untouched(view, names)
     rows = [row for name in names for row in _changed_records(view, name, request)]
     if not rows and request.service:
@@ -51,6 +51,13 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
         replacement_of(row) if row.meta.version else api.Change(create=wrap(row)) for row in rows
     ]
     return api.Transaction(who=who, changes=changes)
+
+
+def _find_names(view: View, request: api.ChooseVolumesRequest) -> Iterator[str]:
+    for reference in request.names:
+        # A global service's volumes share an alias, but their names may differ between nodes.
+        names = anonymous.find_by_alias(view, reference) if request.service else ()
+        yield from sorted(names) or [full_name(view, reference)]
 
 
 def _check_untouched(view: View, names: Iterable[str]) -> None:

@@ -108,3 +108,10 @@ def test_image_with_too_many_volumes_is_refused() -> None:
     image = {"Volumes": {f"/{number}": {} for number in range(1000)}}
     with pytest.raises(RuntimeRefused, match="VOLUME paths"):
         container_mounts(make_run("t1", "t1", "image"), image)
+
+
+@pytest.mark.parametrize("node", ["", "n1"])
+def test_global_service_inherits_a_volume_of_0_2_0(node: str) -> None:
+    old = api.TaskVolume(name=only_name(a_run(slot=0), node=node), service_id="db")
+    heir = a_run(service_id="heir", slot=0, anonymous_volumes=(old,))
+    assert only_name(heir, node=node) == old.name

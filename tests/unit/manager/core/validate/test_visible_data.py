@@ -7,6 +7,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
+from swarm.model.messages import copy_with
 from swarm.model.settings import MULTI_WRITER
 from tests.support.data_cluster import DataCluster, db
 
@@ -88,11 +89,12 @@ def test_removing_the_stack_first_is_no_way_around(before, name, replicas) -> No
     assert cluster.rows() == []
 
 
-def test_plan_refuses_to_hide_a_volume_of_0_2_0() -> None:
-    cluster = DataCluster()
+@pytest.mark.parametrize("replicas", [1, None])
+def test_plan_refuses_to_hide_a_volume_of_0_2_0(replicas) -> None:
+    cluster, named = DataCluster(), db("data:/d", replicas=replicas)
     cluster.reports_targets = False
-    cluster.deploy(db())
-    change = api.PlannedChange(deploy_stack={"name": "g", "services": [db("data:/d")]})
+    cluster.deploy(db(replicas=replicas))
+    change = api.PlannedChange(deploy_stack={"name": "g", "services": [named]})
     with pytest.raises(InvalidRequest, match=r"--from [0-9a-f]{12} data"):
         plan(cluster.store, [change], cluster.ids, cluster.now_ns)
 
@@ -145,3 +147,18 @@ def test_rollback_names_the_older_secret() -> None:
         secret = api.SecretSpec(annotations={"name": "g_pw"}, data=password)
         assert cluster.deploy(spec, secrets=[secret]) == ""
     assert "older secret g_pw in place of g_pw_v2" in cluster.roll_back_to(1)
+
+
+def test_global_service_needs_the_data_on_each_node() -> None:
+    cluster = running(replicas=None)
+    cluster.change_node("a", lambda node: node.description.volumes.add(name="data"))
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("data:/d", replicas=None))
+
+
+def test_alias_gives_up_global_volumes_of_different_names() -> None:
+    cluster = running(replicas=None)
+    row = next(iter(cluster.store.rows(api.VolumeRecord)))
+    cluster.propose(lambda draft: draft.create(copy_with(row, id="x@c", name="x", node_id="c")))
+    cluster.choose("g_db:/d", service="g_db")
+    cluster.deploy(db("data:/d", replicas=None))
