@@ -7,19 +7,20 @@ The leader believes that only for tasks that it has assigned to the agent.
 from __future__ import annotations
 
 import hashlib
+import posixpath
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
-from swarm.manager.core.store.kinds import by_key_digest
+from swarm.manager.core.store.kinds import by_key_digest, by_writer
 from swarm.manager.core.volumes import anonymous, records
 from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
-from swarm.model.volumes import anonymous_name, is_anonymous_name, writable_sources
+from swarm.model.volumes import anonymous_name, is_anonymous_name, is_folder, writable_sources
 
 
 class Recorder(Controller):
@@ -148,8 +149,20 @@ def _record_use(draft: Draft, task: api.Task, old: api.VolumeRecord, *, is_named
             if not is_named and draft.service(task.service_id) is not None:
                 record.stack = stack_of(draft.current_spec(task.service_id).annotations.labels)
                 records.add_writer(record, task, is_certain=True)
+        elif not is_terminal(task):
+            _record_path(draft, task, record)
     if record != old:
         draft.replace(record)
+
+
+def _record_path(view: View, task: api.Task, record: api.VolumeRecord) -> None:
+    """Record where a task writes to a folder, or to a volume that 0.2.0 has assigned to it."""
+    writer = record.writers[by_writer(record).index((task.service_name, task.slot))]
+    spec = view.spec(task.service_id, task.revision)
+    if spec is not None and (is_folder(record.name) or not writer.target):
+        for mount in spec.task.container.mounts:
+            if posixpath.normpath(mount.source) == record.name and not mount.read_only:
+                records.add_writer(record, task, is_certain=True).target = mount.target
 
 
 def _record_unused(draft: Draft, task: api.Task, node: api.Node) -> None:

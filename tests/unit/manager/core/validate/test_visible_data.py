@@ -162,3 +162,14 @@ def test_alias_gives_up_global_volumes_of_different_names() -> None:
     cluster.propose(lambda draft: draft.create(copy_with(row, id="x@c", name="x", node_id="c")))
     cluster.choose("g_db:/d", service="g_db")
     cluster.deploy(db("data:/d", replicas=None))
+
+
+@pytest.mark.parametrize("before", ["old:/d", "/srv:/d"])
+def test_path_is_learned_from_a_running_task(before) -> None:
+    cluster = running(before)
+    cluster.change_records(lambda record: record.writers[0].ClearField("target"))
+    cluster.fail_over()
+    cluster.pass_time(1)
+    cluster.down()
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("data:/d"))
