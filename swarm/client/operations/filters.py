@@ -333,7 +333,9 @@ FILTERS: Mapping[str, Mapping[str, Filter]] = {
         "dangling": _flag(lambda v: v.dangling),
         "driver": _equal(lambda v: v.driver),
         "label": _label(lambda v: v.labels),
-        "name": _pattern(lambda v: v.alias or v.name),
+        "name": Filter(
+            lambda v, text: _matches_name(v.name, text) or _matches_name(v.alias or v.name, text)
+        ),
         "node": Filter(lambda v, text: text in (v.hostname, v.node_id)),
     },
     "volume prune": _PRUNE_LABELS,

@@ -35,3 +35,9 @@ def test_ports_match_by_range_and_protocol() -> None:
     assert not passes("container", container, expose=["80/udp", "81"])
     with pytest.raises(SwarmError, match=r"Invalid expose filter: 'x'\. It must be a whole number"):
         passes("container", container, expose=["x"])
+
+
+def test_anonymous_volume_is_found_by_name_and_by_alias() -> None:
+    volume = api.Volume(name="3f2a" * 16, alias="db:/data")
+    found = [passes("volume", volume, name=[text]) for text in ("3f2a", "db:", "web")]
+    assert found == [True, True, False]
