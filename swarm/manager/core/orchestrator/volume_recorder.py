@@ -34,8 +34,8 @@ class Recorder(Controller):
         self._changed_service_ids: dict[str, None] = {}
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
-        services = self._changed_service_ids
-        return ctx.now if self._task_by_id or self._joined_node_ids or services else None
+        has_work = self._task_by_id or self._joined_node_ids or self._changed_service_ids
+        return ctx.now if has_work else None
 
     def load_row(self, row: StoreObject, _view: View, _now: float) -> None:
         if isinstance(row, api.Task):

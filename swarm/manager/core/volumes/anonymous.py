@@ -47,7 +47,10 @@ def can_inherit(spec: api.ServiceSpec) -> bool:
 
 def inherits(view: View, spec: api.ServiceSpec, record: api.VolumeRecord) -> bool:
     """Return True if a service with this spec gets the volume of its removed namesake."""
-    copies = view.find(api.VolumeRecord, by_volume_name, record.name)
+    # A global service has a copy on each node, so the others are read only if they can matter.
+    copies = (
+        view.find(api.VolumeRecord, by_volume_name, record.name) if record.abandoned else [record]
+    )
     return (
         can_inherit(spec)
         and owner_name_of(record) == spec.annotations.name
