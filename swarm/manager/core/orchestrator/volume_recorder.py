@@ -241,9 +241,8 @@ def _claim_name(draft: Draft, task: api.Task, name: str) -> bool:
     rows = list(records.records_named(draft, name))
     if not rows or rows[0].service_id == task.service_id:
         return True
-    if name == anonymous_name(
-        task.service_id, str(task.slot or ""), task.status.targets.get(name, "")
-    ):
+    target = task.status.targets.get(name, "")
+    if name == anonymous_name(task.service_id, str(task.slot or ""), target):
         for row in rows:
             if row.service_id not in ("", task.service_id):
                 draft.delete(api.TABLE_VOLUME_RECORD, row.id)

@@ -314,8 +314,10 @@ def _users_of_slot(view: View, record: api.VolumeRecord, node_id: str) -> Iterat
     """
     service = anonymous.owner_of(view, record)
     service_id = service.id if service else record.service_id
-    for task in view.tasks_of_slot(*slot_key_of(service_id, record.slot, node_id)):
-        spec = view.spec(service_id, task.revision) or api.ServiceSpec()
+    # The creator's last task may still be stopping when another service has inherited the volume.
+    keys = (slot_key_of(one, record.slot, node_id) for one in (record.service_id, service_id))
+    for task in (task for key in keys for task in view.tasks_of_slot(*key)):
+        spec = view.spec(task.service_id, task.revision) or api.ServiceSpec()
         is_here = _is_active(task) and task.node_id in ("", node_id)
         if is_here and not anonymous.is_covered(record, spec):
             yield task.id

@@ -199,3 +199,13 @@ def test_service_with_another_mode_is_warned(before, after) -> None:
     cluster = with_row(db(replicas=before))
     cluster.down()
     assert "starts without the data in g_db:/d" in cluster.deploy(db(replicas=after))
+
+
+def test_volume_is_in_use_until_its_creator_has_stopped() -> None:
+    cluster = with_row(db())
+    task, ((node_id, name),) = cluster.task(), cluster.disks
+    cluster.silent.add(node_id)
+    cluster.remove_service(task.service_id)
+    cluster.create_service("g_db", db("data:/d"))
+    with pytest.raises(InvalidRequest, match=task.id):
+        volumes.check_free(cluster.store, [api.VolumePlace(name=name, node_id=node_id)])
