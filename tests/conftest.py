@@ -14,6 +14,7 @@ from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 pytest_plugins = ["tests.support.gate", "tests.support.fixtures", "tests.support.networks.fixtures"]
 
@@ -25,6 +26,9 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("swarm")
+# Hypothesis draws some examples from the constants of all imported modules. The examples would then
+# depend on the tests that ran earlier, and parsing those modules takes several seconds.
+providers._get_local_constants = lambda: providers._local_constants
 
 # A shell's background jobs ignore SIGINT and their children inherit this, but tests need to
 # interrupt their children.

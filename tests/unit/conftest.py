@@ -10,13 +10,8 @@ import sys
 from collections.abc import AsyncIterator, Callable, Generator
 
 import pytest
-from hypothesis.internal.conjecture import providers
 
 from tests.support.waiting import WAIT_S
-
-# Hypothesis draws some examples from the constants of all imported modules. The examples would then
-# depend on the tests that ran earlier, and parsing those modules takes several seconds.
-providers._get_local_constants = lambda: providers._local_constants
 
 
 def pytest_runtest_setup() -> None:

@@ -46,6 +46,8 @@ if TYPE_CHECKING:
 BROKEN_IMAGE = "image:broken"
 # Containers with this image exit on their own, usually with status 0.
 JOB_IMAGE = "image:job"
+# Every tag of this image declares a VOLUME at this path.
+DATABASE_IMAGE, DATA_PATH = "database", "/data"
 
 Notify = Callable[[events.Event], None]
 
@@ -112,6 +114,8 @@ class Containers:
     by_task: dict[str, Container] = field(default_factory=dict[str, Container])
     # The machine's volumes, keyed by name. They outlive their containers.
     volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
+    # The volumes that restores and moves have replaced.
+    kept: list[Volume] = field(default_factory=list[Volume])
     # Callbacks that notify the agent when a container exits, keyed by task ID.
     _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
     # Callbacks that notify the agent when a container's health changes, keyed by task ID.
@@ -151,6 +155,10 @@ class Containers:
             for task_id, container in self.by_task.items()
         ]
 
+    def mounts_of(self, run: TaskRun) -> Sequence[api.Mount]:
+        declared = [DATA_PATH] if run.container.image.startswith(DATABASE_IMAGE) else []
+        return container_mounts(run, {"Volumes": declared}, self.name)
+
     # Each runtime operation below returns its duration in seconds and a result event.
 
     def prepare(self, run: TaskRun) -> tuple[float, events.Event]:
@@ -164,7 +172,7 @@ class Containers:
         except RuntimeRefused as error:
             return delay, events.PrepareFailed(run.task_id, str(error), True)
         self.by_task.setdefault(run.task_id, Container(run))
-        mounts = list(filter(is_named_volume, container_mounts(run, {}, self.name)))
+        mounts = list(filter(is_named_volume, self.mounts_of(run)))
         for mount in mounts:
             self.volumes.setdefault(
                 mount.source, Volume(node_volume(mount.source, mount.volume_labels))
@@ -175,7 +183,7 @@ class Containers:
 
     def written_by(self, task_id: str) -> list[Volume]:
         """Return the volumes that a task's container can write to."""
-        mounts = container_mounts(self.by_task[task_id].run, {}, self.name)
+        mounts = self.mounts_of(self.by_task[task_id].run)
         names = writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
         return [self.volumes[name] for name in names if name in self.volumes]
 
@@ -284,7 +292,7 @@ class Containers:
         in_use = {
             name
             for container in self.by_task.values()
-            for name in volume_names(container_mounts(container.run, {}, self.name))
+            for name in volume_names(self.mounts_of(container.run))
         }
         for name in names:
             if name not in in_use:

@@ -145,6 +145,7 @@ class StepRunner:
         if (staged := self.staged[step.transfer_id]) is None:
             return
         for name, labels in zip(self._check_unused(step), step.install.labels, strict=True):
+            self._disk.kept += filter(None, [self._disk.volumes.get(name)])
             description = node_volume(name, labels.labels)
             self._disk.volumes[name] = replace(staged[name], description=description)
         self.staged[step.transfer_id] = None

@@ -1,0 +1,1 @@
+"""Random stories of user commands, which must never lose or hide data."""

@@ -1,0 +1,424 @@
+"""Everything that a user can do to stacks, services, containers, volumes and nodes, as rules.
+
+Hypothesis prints a failing story as Python. Paste it into a test to replay it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import partial, wraps
+from itertools import filterfalse
+
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
+
+from swarm import api
+from swarm.client import SwarmError
+from swarm.client.operations import volumes
+from swarm.model.containers import REMOVE_AFTER_NS, is_container, new_container_spec
+from swarm.model.settings import CANARY, SCHEDULE
+from swarm.model.transfers import has_ended
+from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
+from tests.support.stories.memory import Memory
+from tests.support.stories.world import DAY_S, MANAGER, TARGET, World
+
+STACK = "app"
+# An update of two replicas ends in this time, and a silent node is down.
+_SETTLE_S = 7.0
+_SWITCH_WARNING = re.compile(r"Service (?P<service>\S+) no longer has the volume (?P<volume>\S+)")
+_COPY_ADVICE = re.compile(r"`swarmctl volume create --from (\S+) (\S+)`")
+_ABANDON_ADVICE = re.compile(r"`swarmctl volume abandon --service (\S+) (\S+)`")
+# The Control methods that some rule sends.
+RULED_METHODS: set[str] = set()
+
+
+def new_spec(name: str, kind: str = "single", mount: str = "") -> api.ServiceSpec:
+    """Return a database whose image declares a volume. See `_set_mount` for `mount`."""
+    spec = new_container_spec() if kind.startswith("run") else api.ServiceSpec()
+    spec.annotations.name, spec.task.container.image = name, f"{DATABASE_IMAGE}:1"
+    spec.task.restart.delay_ns = NS_PER_SECOND
+    _set_mount(spec, mount)
+    if kind == "job":
+        spec.replicated_job.max_concurrent = spec.replicated_job.total_completions = 1
+        spec.annotations.labels[SCHEDULE.label] = "@daily"
+    elif kind == "global":
+        spec.global_service.SetInParent()
+    else:
+        spec.replicated.replicas = 2 if kind in ("pair", "canary") else 1
+    if kind == "run --rm":
+        spec.remove_after_ns = REMOVE_AFTER_NS
+    elif kind == "canary":
+        spec.annotations.labels[CANARY.label] = "1"
+    elif kind == "rolls back":
+        spec.update.failure_action = api.UPDATE_FAILURE_ACTION_ROLLBACK
+    return spec
+
+
+def _set_mount(spec: api.ServiceSpec, mount: str) -> None:
+    """Mount the volume with this name at DATA_PATH, or an "anonymous" one, or nothing for ""."""
+    del spec.task.container.mounts[:]
+    if mount:
+        source = "" if mount == "anonymous" else mount
+        spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=source, target=DATA_PATH)
+
+
+class Listed:
+    """An argument that the user picks from what exists now."""
+
+    def __init__(self, find: Callable[[Story], object]) -> None:
+        self.find = find
+        self.strategy = st.runner().flatmap(lambda story: st.sampled_from(sorted(find(story))))
+
+
+def _service(fits: Callable[[api.ServiceSpec], bool]) -> Listed:
+    return Listed(lambda story: [key for key, view in story.services.items() if fits(view.spec)])
+
+
+def _volume(fits: Callable[[api.Volume], bool]) -> Listed:
+    return Listed(lambda story: [key for key, one in story.volumes.items() if fits(one)])
+
+
+# There are few names, so that commands often meet the same data.
+NAMES = st.sampled_from(["app_db", "app_new"])
+VOLUME_NAMES = st.sampled_from(["a", "b"])
+MOUNTS = st.sampled_from(["", "a", "b", "anonymous", "a{{.Task.Slot}}"])
+KINDS = st.sampled_from(["single", "rolls back", "pair", "canary", "global", "job"])
+FILES = st.dictionaries(NAMES, st.tuples(KINDS, MOUNTS), min_size=1)
+IMAGES = st.sampled_from([f"{DATABASE_IMAGE}:1", f"{DATABASE_IMAGE}:2", "plain", BROKEN_IMAGE])
+FLAG = st.booleans()
+SERVICE = _service(lambda _: True)
+VOLUME = _volume(lambda _: True)
+JOB = _service(lambda spec: spec.HasField("replicated_job"))
+WITH_CANARY = _service(lambda spec: CANARY.label in spec.annotations.labels)
+BACKED_UP = _volume(lambda one: one.HasField("backup"))
+NODE = Listed(lambda story: [*story.world.machines])
+WORKER = Listed(lambda story: story.world.machines.keys() - {MANAGER})
+
+
+def command(methods: str = "", **arguments):
+    """Declare a rule that sends these Control methods. A refusal is always a valid answer."""
+    RULED_METHODS.update(methods.split())
+    lists = {name: one for name, one in arguments.items() if isinstance(one, Listed)}
+
+    def decorate(function):
+        @precondition(lambda story: all(one.find(story) for one in lists.values()))
+        @rule(**arguments | {name: one.strategy for name, one in lists.items()})
+        @wraps(function)
+        def run(story: Story, **values) -> None:
+            try:
+                function(story, **values)
+            except SwarmError as error:
+                print(f"{function.__name__}: {error}")
+                story.refusal = str(error), partial(run, story, **values)
+                story.look_around(0)
+            else:
+                story.read_warnings()
+                story.look_around(story.pause_s)
+
+        return run
+
+    return decorate
+
+
+class Story(RuleBasedStateMachine):
+    @initialize(workers=st.integers(0, 2), file=FILES)
+    def begin(self, workers, file):
+        self.world = World(workers)
+        self.client, self.memory = self.world.client, Memory(self.world)
+        self.pause_s = _SETTLE_S
+        self.cluster_backups = []
+        # The text of the latest refusal, and a function that repeats its command.
+        self.refusal = "", None
+        self.stack_deploy(file=file, prune=False)
+
+    def look_around(self, wait_s: float) -> None:
+        self.world.wait_for_rest(wait_s)
+        self.memory.check_and_write()
+        self.services = {view.service.name: view for view in self.client.services.list()}
+        listed = self.client.volumes.list().volumes
+        self.volumes = {f"{one.name[:12]}@{one.node_id}": one for one in listed}
+        self.cluster_backups.append((self.world.back_up(), self.memory.list_mounted()))
+
+    def read_warnings(self) -> None:
+        while self.world.channel.warnings:
+            if told := _SWITCH_WARNING.search(self.world.channel.warnings.pop()):
+                for name in self._resolve(told["volume"]):
+                    self.memory.allow_leaving(told["service"], name)
+
+    def _resolve(self, shown: str) -> set[str]:
+        listed = [*self.volumes.values(), *self.client.volumes.list().volumes]
+        return {one.name for one in volumes.select_volumes(listed, shown)}
+
+    @precondition(lambda story: _ABANDON_ADVICE.search(story.refusal[0]))
+    @command(takes_data=FLAG)
+    def follow_advice(self, takes_data):
+        """Type what the latest refusal has suggested, and repeat the refused command."""
+        (text, repeat), self.refusal = self.refusal, ("", None)
+        for words in (_COPY_ADVICE if takes_data else _ABANDON_ADVICE).findall(text):
+            (self._copy if takes_data else self._leave)(*words)
+            self.look_around(_SETTLE_S)
+        repeat()
+
+    # Stacks
+
+    @command("DeployStack", file=FILES, prune=FLAG)
+    def stack_deploy(self, file, prune):
+        specs = [new_spec(name, *options) for name, options in file.items()]
+        self.client.stacks.deploy(api.DeployStackRequest(name=STACK, services=specs, prune=prune))
+
+    @command("RollbackStack", to=st.integers(0, 3))
+    def stack_rollback(self, to):
+        self.client.stacks.rollback(api.RollbackStackRequest(name=STACK, to=to))
+
+    @command("EndCanaries", service=WITH_CANARY, whole_stack=FLAG, promote=FLAG)
+    def end_canaries(self, service, whole_stack, promote):
+        target = {"stack": STACK} if whole_stack else {"service": service}
+        self.client.cluster.end_canaries(api.EndCanariesRequest(promote=promote, **target))
+
+    @command("RemoveStack")
+    def stack_rm(self):
+        self.client.stacks.remove(STACK)
+
+    # Services and containers
+
+    @command("CreateService", name=NAMES, kind=KINDS, mount=MOUNTS)
+    def service_create(self, name, kind, mount):
+        self.client.services.create(new_spec(name, kind, mount))
+
+    @command("CreateService", rm=FLAG, mount=MOUNTS)
+    def container_run(self, rm, mount):
+        self.client.services.create(new_spec("box", "run --rm" if rm else "run", mount))
+
+    @command("UpdateService", service=SERVICE, mount=st.none() | MOUNTS, image=IMAGES)
+    def service_update(self, service, mount, image):
+        def change(spec):
+            spec.task.container.image = image
+            if mount is not None:
+                _set_mount(spec, mount)
+
+        self.client.services.edit(service, change)
+
+    @command("UpdateService", service=SERVICE, replicas=st.integers(0, 2))
+    def service_scale(self, service, replicas):
+        self.client.services.edit(service, lambda s: setattr(s.replicated, "replicas", replicas))
+
+    @command("UpdateService", service=SERVICE, node=NODE)
+    def service_constrain(self, service, node):
+        placement = api.Placement(constraints=[f"node.id=={node}"])
+        self.client.services.edit(service, lambda spec: spec.task.placement.CopyFrom(placement))
+
+    @command("UpdateService", service=SERVICE)
+    def service_rollback(self, service):
+        row = self.services[service].service
+        self.client.services.update(
+            api.UpdateServiceRequest(service_id=row.id, version=row.meta.version, rollback=True)
+        )
+
+    @command("RunService", service=JOB)
+    def service_run(self, service):
+        self.client.services.run(service, replace=True)
+
+    @command("RemoveService", service=SERVICE)
+    def service_rm(self, service):
+        self.client.services.remove(service)
+
+    @command("StopContainer", service=SERVICE)
+    def stop(self, service):
+        self.client.containers.stop(self.services[service].service.id)
+
+    @command("StartContainer", service=_service(is_container))
+    def restart(self, service):
+        self.client.containers.start(self.services[service].service.id, api.StopOptions())
+
+    @command("KillContainer", service=SERVICE)
+    def kill(self, service):
+        for task in self._tasks_of(service):
+            self.client.containers.kill(task.id, "SIGKILL")
+
+    @command(service=SERVICE, code=st.integers(0, 1))
+    def process_exits(self, service, code):
+        for task in self._tasks_of(service):
+            self.world.disk_of(task.node_id).end_container(task.id, code)
+
+    def _tasks_of(self, service: str) -> list[api.Task]:
+        views = self.client.tasks.list(service_ids=[self.services[service].service.id])
+        return [view.task for view in views if view.task.status.state == api.TASK_STATE_RUNNING]
+
+    # Volumes
+
+    @command("CreateVolume", name=VOLUME_NAMES)
+    def volume_create(self, name):
+        volumes.create_volume(self.client, api.Volume(name=name))
+
+    @command("CreateTransfer", volume=VOLUME, name=VOLUME_NAMES)
+    def volume_create_from(self, volume, name):
+        self._transfer(volume, api.TRANSFER_KIND_COPY, as_name=name)
+
+    def _copy(self, source: str, name: str) -> None:
+        request = api.CreateTransferRequest(
+            kind=api.TRANSFER_KIND_COPY, volume=source, as_name=name
+        )
+        self.client.transfers.create(request)
+
+    @command("ChooseVolumes", service=NAMES, volume=VOLUME)
+    def volume_abandon_for_service(self, service, volume):
+        self._leave(service, self.volumes[volume].name)
+
+    def _leave(self, service: str, shown: str) -> None:
+        action = api.VOLUME_ACTION_ABANDON
+        request = api.ChooseVolumesRequest(
+            names=[shown], action=action, service=service, force=True
+        )
+        self.client.volumes.choose(request)
+        for name in self._resolve(shown):
+            self.memory.allow_leaving(service, name)
+
+    @command("RemoveVolumes RemoveVolumeDefinition", volume=VOLUME)
+    def volume_rm(self, volume):
+        found = self.volumes[volume]
+        rows = self.memory.read_rows(found.name, found.node_id)
+        volumes.remove_volumes(self.client, [found])
+        self.memory.allow_deletion(found.name, rows)
+
+    @command("RemoveVolumes", every=FLAG)
+    def volume_prune(self, every):
+        def confirm(listed):
+            for one in listed:
+                self.memory.allow_deletion(one.name, self.memory.read_rows(one.name, one.node_id))
+            return True
+
+        volumes.prune_volumes(self.client, every=every, confirm=confirm)
+
+    @command("ChooseVolumes", volume=VOLUME)
+    def volume_abandon(self, volume):
+        found = self._choose(volume, api.VOLUME_ACTION_ABANDON)
+        self.memory.abandon(found.name, found.node_id)
+
+    @command("ChooseVolumes", volume=_volume(lambda one: one.is_abandoned))
+    def volume_abandon_undo(self, volume):
+        found = self._choose(volume, api.VOLUME_ACTION_UNDO)
+        self.memory.reclaim(found.name, found.node_id)
+
+    @command("ChooseVolumes", volume=VOLUME)
+    def volume_choose(self, volume):
+        found = self._choose(volume, api.VOLUME_ACTION_CHOOSE)
+        for node_id in self.world.machines.keys() - {found.node_id}:
+            self.memory.abandon(found.name, node_id)
+        self.memory.reclaim(found.name, found.node_id)
+
+    def _choose(self, volume: str, action) -> api.Volume:
+        found = self.volumes[volume]
+        request = api.ChooseVolumesRequest(
+            names=[found.name], nodes=[found.node_id], action=action, force=True
+        )
+        self.client.volumes.choose(request)
+        return found
+
+    @command("CreateTransfer", volume=VOLUME, to=NODE)
+    def volume_move(self, volume, to):
+        self._transfer(volume, api.TRANSFER_KIND_MOVE, to_node=to)
+
+    @command("CreateTransfer", volume=VOLUME)
+    def volume_backup(self, volume):
+        self._transfer(volume, api.TRANSFER_KIND_BACKUP, origin=TARGET)
+
+    @command("CreateTransfer", volume=BACKED_UP, as_name=st.just("") | VOLUME_NAMES)
+    def volume_restore(self, volume, as_name):
+        row = self._transfer(volume, api.TRANSFER_KIND_RESTORE, origin=TARGET, as_name=as_name)
+        self.memory.allow_hiding(lambda _, sight: sight.volume in row.volumes)
+        # A row that was written during the restore would be replaced too.
+        self.world.wait(_SETTLE_S)
+        self.cancel_transfers()
+
+    @precondition(lambda story: story.world.store.rows(api.Transfer))
+    @command("CancelTransfer")
+    def cancel_transfers(self):
+        for view in self.client.transfers.list():
+            if not has_ended(view.transfer):
+                self.client.transfers.cancel(view.transfer.id)
+
+    def _transfer(self, volume: str, kind, **more) -> api.Transfer:
+        found = self.volumes[volume]
+        request = api.CreateTransferRequest(
+            kind=kind, volume=found.name, node=found.node_id, **more
+        )
+        return self.client.transfers.create(request).transfer
+
+    # Nodes
+
+    @command("UpdateNode", node=NODE, to=st.sampled_from(["ACTIVE", "DRAIN", "PAUSE"]), move=FLAG)
+    def node_update(self, node, to, move):
+        row = self.client.nodes.get(node).node
+        row.spec.availability = api.NodeAvailability.Value(f"NODE_AVAILABILITY_{to}")
+        if move and to == "DRAIN":
+            row.spec.drain.CopyFrom(api.DrainInTurn(max_unavailable=1, move_volumes=True))
+        self.client.nodes.update(
+            api.UpdateNodeRequest(node_id=node, version=row.meta.version, spec=row.spec)
+        )
+
+    @command("RemoveNode", node=WORKER, abandon=FLAG)
+    def node_rm(self, node, abandon):
+        self.client.nodes.remove(node, force=True, abandon_volumes=abandon)
+        for name in self.world.disk_of(node).volumes if abandon else ():
+            self.memory.abandon(name, node)
+
+    @command(node=WORKER)
+    def leave_and_join(self, node):
+        self.world.rejoin(node)
+        # Decision 80 promises nothing for a node that has joined after the backup.
+        self.world.wait(1)
+        self.cluster_backups.clear()
+
+    @command(node=NODE)
+    def reboot(self, node):
+        self.world.machines[node].power_off()
+        self.world.machines[node].power_on()
+        self.world.wait(2)
+
+    @command(node=WORKER)
+    def switch_off(self, node):
+        self.world.machines[node].power_off()
+        self.world.wait(self.pause_s)
+
+    @command(node=WORKER)
+    def cut_off(self, node):
+        self.world.network.cut_link(MANAGER, node)
+        self.world.network.cut_link(node, MANAGER)
+        self.world.wait(self.pause_s)
+
+    @precondition(lambda story: not all(map(story.world.is_reachable, story.world.machines)))
+    @command()
+    def repair_nodes(self):
+        self.world.repair_nodes()
+        self.world.wait(self.pause_s)
+
+    # The cluster and time
+
+    @command("UpdateCluster", history=st.integers(0, 1))
+    def cluster_update(self, history):
+        row = self.client.cluster.get().cluster
+        row.spec.task_history_limit, row.spec.rebalance_after_ns = history, 60 * NS_PER_SECOND
+        self.client.cluster.update(row.meta.version, row.spec)
+
+    @command(commands_ago=st.integers(0, 5))
+    def cluster_restore(self, commands_ago):
+        backup, mounted = self.cluster_backups[-1 - commands_ago :][0]
+        # The user was told to switch lost machines off, and to start all workers for a restore.
+        for node in filterfalse(self.world.is_reachable, self.world.machines):
+            self.world.machines[node].power_off()
+        self.world.repair_nodes()
+        self.world.restore(backup)
+        # The user has asked for the services of that time, which mount the volumes of that time.
+        self.memory.allow_hiding(lambda name, sight: (name, sight.volume) not in mounted)
+
+    @command(days=st.sampled_from([1, 6, 8]))
+    def wait_days(self, days):
+        self.look_around(_SETTLE_S)
+        self.world.skip_time(days * DAY_S)
+
+    @command(pause_s=st.sampled_from([_SETTLE_S, 0.7, 0.1]))
+    def set_pace(self, pause_s):
+        """Wait this long after each command. A script doesn't wait until the cluster is at rest."""
+        self.pause_s = pause_s

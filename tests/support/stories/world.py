@@ -1,0 +1,254 @@
+"""The real SDK and the real Control API in front of a simulated cluster."""
+
+from __future__ import annotations
+
+import random
+from collections import defaultdict
+from dataclasses import fields
+from unittest.mock import patch
+
+from swarm import api
+from swarm.client import Client
+from swarm.client.channels import CallError, StatusCode
+from swarm.client.endpoints import Endpoint
+from swarm.manager.api.callers import CallContext
+from swarm.manager.api.control import ControlApi
+from swarm.manager.api.interceptor import _STATUS
+from swarm.manager.core import events, recovery
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate import backup_targets, objects
+from swarm.model.stacks import anonymous_volume_labels
+from swarm.simulation.scenario import Scenario
+from swarm.simulation.trace import Trace
+from swarm.simulation.world.cluster import Cluster
+from swarm.simulation.world.containers import DATA_PATH, Containers, Volume
+from swarm.simulation.world.loop import spawn
+from swarm.simulation.world.roots import FIRST_ROOT
+from swarm.worker.core.events import Deregister, VolumesRemoved, Wake
+from swarm.worker.runtime.mounts import volume_names
+from tests.support.users import ROOT
+
+MANAGER = "n1"
+TARGET = "offsite"
+DAY_S = 24 * 3600
+
+
+class World(Cluster):
+    """One manager and some workers. Nothing fails, and no time passes, unless a test says so."""
+
+    def __init__(self, workers: int) -> None:
+        # Late ticks halve the cost of an idle second.
+        scenario = Scenario(
+            0,
+            1,
+            workers,
+            fault_period_s=0,
+            tick_late_s=0.09,
+            election_ticks=3,
+            snapshot_interval=1000,
+        )
+        super().__init__(scenario, Trace())
+        self.observer = _Observer()
+        self.start_machines()
+        self.manager_machine = self.machines[MANAGER]
+        self.channel = _Channel(self)
+        self.client = Client([Endpoint(MANAGER, MANAGER, is_unix=True)])
+        self.client._open_channel = lambda _: self.channel
+        self.wait(2)
+        target = api.CreateBackupTargetRequest(name=TARGET, location="s3:h/b", password="p" * 20)
+        self.commit(objects.create(backup_targets.new_target(self.store, target, TARGET), ""))
+
+    @property
+    def store(self) -> Store:
+        return self.manager_machine.manager.store
+
+    @property
+    def now(self) -> float:
+        return self.manager_machine.clock.monotonic(self.loop.now)
+
+    def wait(self, seconds: float) -> None:
+        self.loop.run_until(self.loop.now + seconds)
+
+    def wait_for_rest(self, timeout_s: float = 10) -> None:
+        """Wait until the store has been unchanged for longer than a restart delay."""
+        version, end = None, self.loop.now + timeout_s
+        while version != self.store.store_version and self.loop.now < end:
+            version = self.store.store_version
+            self.wait(min(timeout_s, 1.2))
+
+    def skip_time(self, seconds: float) -> None:
+        """Set all clocks forward, as if the machines had been suspended."""
+        for machine in self.machines.values():
+            machine.clock.offset_s += seconds
+            machine.clock.skew_s += seconds
+        self.manager_machine.manager.submit(events.Tick())
+        for machine in self.machines.values():
+            machine.agent.submit(Wake())
+
+    def commit(self, transaction: api.Transaction) -> api.Result:
+        host = self.manager_machine.manager
+        answer = host.submit_request(lambda token: events.Propose(token, transaction))
+        while not answer.is_set:
+            self.wait(0.005)
+        return answer.value.result
+
+    def is_reachable(self, node_id: str) -> bool:
+        is_member = node_id in self.machines and self.store.node(node_id) is not None
+        return is_member and self.machines[node_id].powered and not self.is_cut_off(node_id)
+
+    def is_cut_off(self, node_id: str) -> bool:
+        return self.network.is_cut(MANAGER, node_id)
+
+    def disk_of(self, node_id: str) -> Containers:
+        return self.machine_of(node_id).containers
+
+    def open_data(self, task: api.Task) -> Volume | None:
+        """Return the volume that `exec` finds at DATA_PATH in a task, if it finds one."""
+        disk = self.disk_of(task.node_id)
+        if not (self.is_reachable(task.node_id) and disk.is_running(task.id)):
+            return None
+        mounts = disk.mounts_of(disk.by_task[task.id].run)
+        return disk.volumes.get({one.target: one.source for one in mounts}.get(DATA_PATH))
+
+    def repair_nodes(self) -> None:
+        self.network.heal_links()
+        for machine in self.machines.values():
+            machine.power_on()
+
+    def rejoin(self, node_id: str) -> None:
+        """Let a worker leave, and join as a new node with the same disk."""
+        old = self.machines[node_id]
+        old.agent.submit(Deregister())
+        self.wait(0.1)
+        self.former_machines[node_id] = self.machines.pop(node_id)
+        old.power_off()
+        self.wait(10)
+        new = self.new_machine(api.NODE_ROLE_WORKER)
+        new.clock = old.clock
+        new.containers.volumes, new.containers.kept = old.containers.volumes, old.containers.kept
+        new.description.volume_key.former = node_id.encode()
+        spawn(self.loop, new.join_cluster(random.Random(0)))
+
+    def back_up(self) -> list:
+        return list(self.store.snapshot(self.store.applied_index, 1, api.ConfState()).pieces())
+
+    def restore(self, backup: list) -> None:
+        """Replace the manager's state as `cluster restore` does."""
+        machine, raft_id, store = self.manager_machine, self.new_raft_id(), Store.restore(backup)
+        now_ns = machine.manager.now_ns()
+        member, node = machine.as_member(raft_id), machine.as_node(machine.role, now_ns)
+        machine.manager.stop("restored")
+        self.starts.clear()  # The older state doesn't know which tasks have run since.
+        disk, index = self.new_disk(MANAGER), store.applied_index
+        disk.format(
+            recovery.new_cluster(
+                store, index=index, term=1, member=member, node=node, now_ns=now_ns
+            )
+        )
+        machine.begin_manager(raft_id, disk)
+        self.wait(2)
+
+
+class _Observer:
+    """Lists the backups in the target. The simulator's own invariants stay switched off."""
+
+    def __init__(self) -> None:
+        self.backups_by_repository: dict[str, dict[str, api.VolumeBackup]] = defaultdict(dict)
+
+    def on_applied(self, _host, entry) -> None:
+        for row in (change.row for change in entry.changes):
+            assert not getattr(row, "quarantine", api.Quarantine()).ByteSize(), row.quarantine
+            if isinstance(row, api.Transfer) and row.backup.id:
+                self.backups_by_repository[row.repository].setdefault(row.backup.id, row.backup)
+
+    def committed_roots(self) -> list[bytes]:
+        return [FIRST_ROOT]
+
+    def __getattr__(self, _name: str):
+        return lambda *_: None
+
+
+class _Channel:
+    """Passes the SDK's calls to the API, and stands in for the I/O that the API needs."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        # The warnings and notes of all responses.
+        self.warnings: list[str] = []
+        self._api = ControlApi(**{one.name: self for one in fields(ControlApi) if one.init})
+        self._api._read_repository = self._read_repository
+
+    def call(self, method, request, timeout=None):
+        if hasattr(request, "request_id"):  # The ids of new objects must be the same in a replay.
+            request.request_id = str(self._world.new_number())
+        now_ns = self._world.manager_machine.manager.now_ns
+        try:
+            with patch("time.time_ns", now_ns), patch("asyncio.to_thread", _call_here):
+                answer = _run_coroutine(getattr(self._api, method.name)(request, CallContext(ROOT)))
+        except InvalidRequest as error:
+            raise CallError(StatusCode[_STATUS[error.code].name], error.message) from None
+        self.warnings += [*getattr(answer, "warnings", ()), *getattr(answer, "notes", ())]
+        return answer
+
+    # Manager and Forwarding
+
+    @property
+    def core(self):
+        return self._world.manager_machine.manager.core
+
+    @property
+    def store(self) -> Store:
+        return self.core.store
+
+    def reachable_members(self):
+        return self.core.reachable_members()
+
+    async def read(self, _timeout_s: float) -> None:
+        pass
+
+    async def propose(self, transaction: api.Transaction) -> api.Result:
+        return self._world.commit(transaction)
+
+    async def on_leader(self, context, request, handler, *_):
+        return await handler(request, context.caller)
+
+    # NodeVolumes
+
+    async def list(self) -> dict[str, api.NodeVolumesResponse]:
+        node_ids = filter(self._world.is_reachable, self._world.machines)
+        return {key: api.NodeVolumesResponse(volumes=self._list_disk(key)) for key in node_ids}
+
+    def _list_disk(self, node_id: str):
+        disk = self._world.disk_of(node_id)
+        used = volume_names([m for one in disk.by_task.values() for m in disk.mounts_of(one.run)])
+        for one in disk.volumes_on_disk():
+            labels = anonymous_volume_labels(one.service_id, one.slot) if one.service_id else {}
+            yield api.Volume(name=one.name, node_id=node_id, labels=labels, in_use=one.name in used)
+
+    async def remove(self, requests):
+        removals = []
+        for node_id in filter(self._world.is_reachable, requests):
+            machine = self._world.machines[node_id]
+            machine.containers.remove_volumes(requests[node_id].names)
+            machine.agent.submit(VolumesRemoved())
+            for name in requests[node_id].names:
+                refusal = "volume is in use" if name in machine.containers.volumes else ""
+                removals.append(api.VolumeRemoval(name=name, node_id=node_id, refusal=refusal))
+        return removals
+
+    async def _read_repository(self, _target, name: str):
+        return [*self._world.observer.backups_by_repository[name].values()]
+
+
+async def _call_here(function, *arguments):
+    return function(*arguments)
+
+
+def _run_coroutine(coroutine):
+    """Run a coroutine that never blocks. An event loop would cost more than the call."""
+    try:
+        while True:
+            coroutine.send(None)
+    except StopIteration as end:
+        return end.value
