@@ -240,6 +240,7 @@ class VolumeWriter(_message.Message):
     ONLY_TASK_ID_FIELD_NUMBER: _builtins.int
     MAY_LEAVE_AFTER_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    HAS_LEFT_FIELD_NUMBER: _builtins.int
     service_name: _builtins.str
     slot: _builtins.int
     """The slot is 0 in a global service."""
@@ -251,6 +252,8 @@ class VolumeWriter(_message.Message):
     """The id of a ServiceRevision. A user has agreed that the change after it may hide this data."""
     target: _builtins.str
     """The path at which the replica has last mounted a named volume."""
+    has_left: _builtins.bool
+    """True once the replica has run with something else at the volume's path."""
     def __init__(
         self,
         *,
@@ -259,10 +262,11 @@ class VolumeWriter(_message.Message):
         only_task_id: _builtins.str = ...,
         may_leave_after: _builtins.str = ...,
         target: _builtins.str = ...,
+        has_left: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["may_leave_after", b"may_leave_after", "only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_left", b"has_left", "may_leave_after", b"may_leave_after", "only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

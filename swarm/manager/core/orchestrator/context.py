@@ -80,7 +80,7 @@ class PassContext:
             return service.task_revision
         last = last_started(self.draft.tasks_of_slot(*key))
         spec = self.draft.spec(service.id, last.revision) if last is not None else None
-        if last is not None and spec is not None and writes_data(spec):
+        if last is not None and spec is not None and (writes_data(spec) or last.status.data):
             return last.revision
         return service.stable_revision
 

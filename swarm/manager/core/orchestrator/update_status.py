@@ -14,6 +14,7 @@ from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.volumes.departures import find_switched_path
 from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.tasks import has_ended_by_itself, has_failed, is_excused, task_name, why_ended
@@ -203,6 +204,8 @@ def _roll_back(
     previous = ctx.draft.spec(service.id, service.previous_revision)
     if previous is None:
         return ". It can't be rolled back, because the service has no previous version"
+    if path := find_switched_path(ctx.draft, service, previous):
+        return f". It isn't rolled back, because a replica has written to its new volume at {path}"
     try:
         restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
     except (PortUnavailable, AddressUnavailable) as error:

@@ -14,7 +14,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.kinds import by_key_digest, by_writer
-from swarm.manager.core.volumes import anonymous, records
+from swarm.manager.core.volumes import anonymous, departures, records
 from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
@@ -135,6 +135,7 @@ def _record_status(draft: Draft, task: api.Task) -> None:
             _record_unnamed(draft, task, name, node)
         if (old := records.get_record(draft, name, node.id)) is not None:
             _record_use(draft, task, old, is_named=name in named)
+    departures.record_departures(draft, task)
 
 
 def _record_use(draft: Draft, task: api.Task, old: api.VolumeRecord, *, is_named: bool) -> None:

@@ -76,7 +76,8 @@ def _find_data(view: View, row: api.ServiceRevision) -> Iterator[_Data]:
     shared, consent = records.shared_sources(view, row.service_id), consent_of(view, name)
     for record in written:
         for writer in record.writers if _has_files(view, record) else ():
-            may_leave = writer.may_leave_after == consent if old else writer.may_leave_after
+            is_given_up = writer.may_leave_after or writer.has_left
+            may_leave = writer.may_leave_after == consent if old else is_given_up
             if writer.service_name == name and not may_leave and record.name not in shared:
                 yield _Data(view, record, writer, old, row)
 
@@ -156,7 +157,7 @@ class _Data:
         elif not self._has_data(name) and (self.old or mount):
             is_free = mount and is_local_volume(mount) and not any(self._find_copies(name))
             yield self._refuse(path, "none of its data", name if is_free else "")
-        elif not (any(map(self._is_related, self._find_copies(name))) or (name and not self.old)):
+        elif not any(map(self._is_related, self._find_copies(name))):
             yield HiddenData(
                 f"Service {self.writer.service_name} no longer has the "
                 f"{describe_data(self.view, self.record.name)} at {path}. Its data is kept.",

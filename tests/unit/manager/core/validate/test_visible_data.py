@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.model.messages import copy_with
-from swarm.model.settings import MULTI_WRITER
+from swarm.model.settings import CANARY, MULTI_WRITER
 from tests.support.data_cluster import DataCluster, db
 
 
@@ -105,6 +105,36 @@ def test_consent_covers_only_the_next_change() -> None:
     cluster.deploy(db("data:/d", "log:/x"))
     with pytest.raises(InvalidRequest):
         cluster.deploy(db("other:/d", "log:/x"))
+
+
+def test_consent_does_not_return_with_the_old_spec() -> None:
+    cluster = running("data:/d")
+    cluster.choose("data", service="g_db")
+    cluster.deploy(db("other:/d"))
+    cluster.deploy(db("data:/d"))
+    with pytest.raises(InvalidRequest):
+        cluster.deploy(db("third:/d"))
+
+
+def test_recreated_service_is_warned_once_of_other_data() -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("data:/d"), db("other:/d", name="g_b"))
+    cluster.down()
+    assert "no longer has the volume data" in cluster.deploy(db("other:/d"))
+    cluster.down()
+    assert cluster.deploy(db("other:/d")) == ""
+
+
+def test_failed_canary_stays_with_its_new_volume() -> None:
+    cluster, spec = running("data:/d", replicas=2), db(replicas=2)
+    spec.annotations.labels[CANARY.label] = "1"
+    cluster.choose("data", service="g_db")
+    cluster.deploy(spec)
+    cluster.rows().append("new")
+    cluster.report(cluster.task(), api.TASK_STATE_FAILED)
+    cluster.pass_time(12)
+    assert cluster.rows() == ["new"]
+    assert "its new volume at /d" in cluster.store.service_by_name("g_db").update.message
 
 
 def test_rollback_returns_to_other_data_but_not_to_older_data() -> None:

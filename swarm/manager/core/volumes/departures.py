@@ -1,0 +1,57 @@
+"""Remember that a replica has left a volume, because it has run with another one at that path.
+
+Its newest writes are then in the other volume, so only a user may send it back (decision 79).
+"""
+
+from __future__ import annotations
+
+from swarm import api
+from swarm.manager.core.store import Draft, View
+from swarm.manager.core.store.kinds import by_writing_service
+from swarm.manager.core.volumes import anonymous, records
+from swarm.model.messages import copy_with
+from swarm.model.tasks import data_of
+from swarm.model.volumes import clean_path
+
+
+def record_departures(draft: Draft, task: api.Task) -> None:
+    """Mark the volumes that a running task's replica has had at the task's paths before."""
+    spec = draft.spec(task.service_id, task.revision)
+    is_up = task.status.state == task.desired_state == api.TASK_STATE_RUNNING
+    if not is_up or task.outgoing or spec is None or not anonymous.can_inherit(spec):
+        return
+    replica = (task.service_name, task.slot)
+    paths = {*_source_by_path(spec), *task.status.targets.values()}
+    if task.slot:
+        rows = records.records_written_by(draft, *replica)
+    else:
+        rows = records.active_on_node(draft, task.node_id)
+    for old in list(rows):
+        record = copy_with(old)
+        for writer in record.writers:
+            if (writer.service_name, writer.slot) == replica and _path_of(old, writer) in paths:
+                writer.has_left = old.name not in data_of(task)
+                if writer.has_left:
+                    writer.may_leave_after = ""
+        if record != old:
+            draft.replace(record)
+
+
+def find_switched_path(view: View, service: api.Service, older: api.ServiceSpec) -> str:
+    """Return a path at which a replica has left a volume, and `older` mounts something else."""
+    now, before = _source_by_path(view.current_spec(service.id)), _source_by_path(older)
+    for record in view.find(api.VolumeRecord, by_writing_service, service.name):
+        for writer in record.writers:
+            path = _path_of(record, writer)
+            is_back = writer.service_name == service.name and now.get(path) != before.get(path)
+            if is_back and writer.has_left:
+                return path
+    return ""
+
+
+def _path_of(record: api.VolumeRecord, writer: api.VolumeWriter) -> str:
+    return clean_path(writer.target or record.target)
+
+
+def _source_by_path(spec: api.ServiceSpec) -> dict[str, str]:
+    return {clean_path(one.target): one.source for one in spec.task.container.mounts if one.source}
