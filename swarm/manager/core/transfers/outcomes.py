@@ -73,6 +73,8 @@ def record_new_place(draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
     for name in transfer.volumes:
         old = records.get_record(draft, name, transfer.node_id)
         new = _succeed_record(draft, old, name, node)
+        if new.lineage and not is_move:
+            new.written_at_ns = transfer.backup.taken_at_ns
         _put_record(draft, new)
         if old is None or old.id == new.id:
             continue

@@ -19,6 +19,7 @@ from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
+from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import (
     belongs_at,
     clean_path,
@@ -157,7 +158,7 @@ class _Data:
         elif not self._has_data(name) and (self.old or mount):
             is_free = mount and is_local_volume(mount) and not any(self._find_copies(name))
             yield self._refuse(path, "none of its data", name if is_free else "")
-        elif not any(map(self._is_related, self._find_copies(name))):
+        elif not any(map(self._is_exact_copy, self._find_copies(name))):
             yield HiddenData(
                 f"Service {self.writer.service_name} no longer has the "
                 f"{describe_data(self.view, self.record.name)} at {path}. Its data is kept.",
@@ -201,6 +202,12 @@ class _Data:
 
     def _is_related(self, other: api.VolumeRecord) -> bool:
         return bool(other.lineage) and other.lineage == self.record.lineage
+
+    def _is_exact_copy(self, other: api.VolumeRecord) -> bool:
+        # The incarnation is the time of the latest recovery, which may have forgotten some writes.
+        recovered_at_ns = self.view.incarnation * NS_PER_SECOND
+        is_unchanged = other.written_at_ns == self.record.written_at_ns >= recovered_at_ns
+        return is_unchanged and self._is_related(other)
 
     def _is_outdated(self, name: str) -> bool:
         related = filter(self._is_related, self._find_copies(name))

@@ -318,6 +318,16 @@ def test_empty_database_never_expires_the_backups_of_a_lost_one(cluster, action)
     assert back_up(cluster).series != first.series
 
 
+def test_restored_copy_is_as_old_as_its_backup(cluster) -> None:
+    backup = back_up(cluster)
+    cluster.pass_time(5)
+    begin(cluster, "copy", as_name="new")
+    work(cluster)
+    begin(cluster, "restore", found=[backup], as_name="new")
+    work(cluster)
+    assert cluster.store.get(api.VolumeRecord, "new@a").written_at_ns == backup.taken_at_ns
+
+
 def test_restore_stops_the_tasks_only_after_the_download(cluster) -> None:
     own = back_up(cluster)
     foreign = api.VolumeBackup(id="newer", volumes=own.volumes, series="of another replica")

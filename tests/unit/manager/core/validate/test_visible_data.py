@@ -7,9 +7,11 @@ import pytest
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.recovery import _next_incarnation
 from swarm.model.messages import copy_with
 from swarm.model.settings import CANARY, MULTI_WRITER
 from tests.support.data_cluster import DataCluster, db
+from tests.support.small_cluster import SECOND
 
 
 def running(*mounts: str, replicas: int | None = 1) -> DataCluster:
@@ -135,6 +137,20 @@ def test_failed_canary_stays_with_its_new_volume() -> None:
     cluster.pass_time(12)
     assert cluster.rows() == ["new"]
     assert "its new volume at /d" in cluster.store.service_by_name("g_db").update.message
+
+
+@pytest.mark.parametrize("event", ["written", "recovered"])
+def test_copy_that_may_differ_gets_a_warning(event) -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("data:/d"), db("copy:/d", name="g_trial"))
+    copied = api.VolumeRecord(lineage="db", written_at_ns=cluster.now_ns - 1)
+    cluster.change_records(lambda record: record.MergeFrom(copied))
+    if event == "written":
+        cluster.deploy(db("data:/d"), db("copy:/d", "/x", name="g_trial"))
+    else:
+        row = _next_incarnation(cluster.store.cluster(), cluster.now_ns + SECOND)
+        cluster.propose(lambda draft: draft.replace(row))
+    assert "no longer has the volume data" in cluster.deploy(db("copy:/d"), prune=True)
 
 
 def test_rollback_returns_to_other_data_but_not_to_older_data() -> None:
