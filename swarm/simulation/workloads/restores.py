@@ -53,8 +53,10 @@ class ClusterBackups:
         member = self._cluster.machine_of(manager.id).as_member(self._cluster.new_raft_id())
         recovery.new_cluster(store, index=1, term=1, member=member, node=manager, now_ns=now_ns)
         draft, rows = Draft(store), NodeRows(Quarantine())
+        machines = self._cluster.former_machines | self._cluster.machines
         for node in store.nodes():
-            stored = self._cluster.machine_of(node.id).agent.rows.get((MARKS, ""), b"")
+            machine = machines.get(node.id)  # A visiting node has none.
+            stored = machine.agent.rows.get((MARKS, ""), b"") if machine else b""
             marks = api.VolumeMarks.FromString(stored)
             rows.record_heartbeat(api.NodeHeartbeat(node_id=node.id, volume_marks=marks))
         rows.write_rows(draft, (), now_ns)
