@@ -158,7 +158,7 @@ class _Data:
         elif not self._has_data(name) and (self.old or mount):
             is_free = mount and is_local_volume(mount) and not any(self._find_copies(name))
             yield self._refuse(path, "none of its data", name if is_free else "")
-        elif not any(map(self._is_exact_copy, self._find_copies(name))):
+        elif not any(map(self._is_exact_copy, self._find_related(name))):
             yield HiddenData(
                 f"Service {self.writer.service_name} no longer has the "
                 f"{describe_data(self.view, self.record.name)} at {path}. Its data is kept.",
@@ -200,17 +200,17 @@ class _Data:
         rows = records.records_named(self.view, name) if self.writer.slot else filter(None, [own])
         return (row for row in rows if _has_files(self.view, row))
 
-    def _is_related(self, other: api.VolumeRecord) -> bool:
-        return bool(other.lineage) and other.lineage == self.record.lineage
+    def _find_related(self, name: str) -> Iterator[api.VolumeRecord]:
+        rows = self._find_copies(name) if self.record.lineage else ()
+        return (row for row in rows if row.lineage == self.record.lineage)
 
     def _is_exact_copy(self, other: api.VolumeRecord) -> bool:
         # The incarnation is the time of the latest recovery, which may have forgotten some writes.
         recovered_at_ns = self.view.incarnation * NS_PER_SECOND
-        is_unchanged = other.written_at_ns == self.record.written_at_ns >= recovered_at_ns
-        return is_unchanged and self._is_related(other)
+        return other.written_at_ns == self.record.written_at_ns >= recovered_at_ns
 
     def _is_outdated(self, name: str) -> bool:
-        related = filter(self._is_related, self._find_copies(name))
+        related = self._find_related(name)
         return any(row.written_at_ns < self.record.written_at_ns for row in related)
 
     @cached_property
