@@ -7,7 +7,12 @@ import { ChangeButton } from "../parts/plan.js";
 import { Table, TablePage, usedByColumn } from "../parts/table.js";
 import { canChangeStack, cluster, isDown, isOwn, isOwnStack, specOfService } from "../store.js";
 
-const ACTIVITY_BY_TRANSFER = { backup: "being backed up", restore: "being restored", move: "moving", copy: "being copied" };
+const ACTIVITY_BY_TRANSFER = {
+  backup: "being backed up",
+  restore: "being restored",
+  move: "moving",
+  copy: "being copied",
+};
 
 const COLUMNS = [
   { title: "Name", width: "19%", value: (volume) => volume.shortName },
