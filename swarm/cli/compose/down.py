@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 
 import click
 
@@ -72,7 +73,8 @@ def down(
     wait_for_removal(client, [view.service.id for view in found])
     if volumes:
         mounted = _mount_sources(found) - _mount_sources(kept)
-        _remove_volumes_of(client, name, found, mounted if services or kept else None)
+        external = _find_external(options, found)
+        _remove_volumes_of(client, name, found, mounted if services or kept else None, external)
     if stack is not None:
         chosen = stack.only([f"{name}_{service}" for service in services]) if services else stack
         _remove_images(client, chosen, only_local=rmi == "local")
@@ -93,6 +95,19 @@ def _find_inactive(
     except SwarmError:  # A project can be removed even if its file is gone or invalid.
         return []
     return [view for view in services if view.service.name in inactive]
+
+
+def _find_external(options: ComposeOptions, services: Sequence[api.ServiceView]) -> set[str]:
+    """Return the volumes that the file or a deployed service mounts as external.
+
+    A volume's own labels don't tell, because the stack may have created it earlier.
+    """
+    specs = [view.spec for view in services]
+    with suppress(SwarmError):  # A project can be removed even if its file is gone or invalid.
+        if options.files or not options.project_name:
+            specs += options.load_stack().services
+    mounts = (mount for spec in specs for mount in spec.task.container.mounts)
+    return {mount.source for mount in mounts if not stack_of(mount.volume_labels)}
 
 
 def _mount_sources(services: Sequence[api.ServiceView]) -> set[str]:
@@ -117,9 +132,13 @@ def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
 
 
 def _remove_volumes_of(
-    client: Client, stack: str, removed: Sequence[api.ServiceView], names: Collection[str] | None
+    client: Client,
+    stack: str,
+    removed: Sequence[api.ServiceView],
+    names: Collection[str] | None,
+    external: Collection[str],
 ) -> None:
-    """Remove the stack's volumes.
+    """Remove the stack's volumes, except the external ones.
 
     If `names` is given, remove only these and the anonymous volumes of the removed services.
     Raise CliError if a volume is still in use.
@@ -127,7 +146,7 @@ def _remove_volumes_of(
     copies: dict[str, list[api.Volume]] = {}
     volumes, warnings = list_volumes(client)
     print_warnings(warnings)
-    for found in volumes:
+    for found in (one for one in volumes if one.name not in external):
         # The labels of a volume on an unreachable node are unknown.
         is_unlabelled = bool(found.status) and not found.labels and found.name in (names or ())
         is_ours = stack in (found.stack, stack_of(found.labels)) or (

@@ -287,6 +287,19 @@ def test_down_removes_volumes_after_tasks_are_gone(
     assert done[:6] == [*["looked for tasks"] * 3, *["shop_rows"] * 2, "shop_shared"]
 
 
+def test_down_spares_a_volume_that_has_become_external(manager, folder, swarmctl, monkeypatch):
+    (folder / "c.yml").write_text(
+        "{services: {db: {image: x, volumes: ['a:/a', 'b:/b']}}, "
+        "volumes: {a: {external: true, name: x_a}, b: {}}}"
+    )
+    volumes = [api.Volume(name=name, labels={STACK_LABEL: "x"}) for name in ("x_a", "x_b")]
+    monkeypatch.setattr(compose_down, "list_volumes", lambda _: (volumes, []))
+    for removal in ("remove_stack", "remove_once_free"):
+        monkeypatch.setattr(compose_down, removal, lambda *_, **__: None)
+    done = swarmctl("compose", "-f", "c.yml", "-p", "x", "down", "-v")
+    assert (done.code, done.out) == (0, "Removing volume x_b\n")
+
+
 def test_down_fails_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
     _specs(shop)["shop_web"].task.container.stop_grace_period_ns = 0
     monkeypatch.setattr("swarm.client.operations.convergence._TASKS_GONE_S", 0)
