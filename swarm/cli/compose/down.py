@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
 
 import click
 
@@ -26,6 +25,7 @@ from swarm.client.operations.volumes import (
 from swarm.compose.stack import Stack
 from swarm.model.modes import is_per_node
 from swarm.model.stacks import stack_of
+from swarm.model.volume_names import VolumeNames
 
 
 @docker_command("down", help="Stop and remove services, networks, secrets and configs")
@@ -72,46 +72,27 @@ def down(
         click.echo(f"Keeping service {view.service.name}, whose profile isn't active", err=True)
     wait_for_removal(client, [view.service.id for view in found])
     if volumes:
-        mounted = _mount_sources(found) - _mount_sources(kept)
-        external = _find_external(options, found)
-        _remove_volumes_of(client, name, found, mounted if services or kept else None, external)
+        _remove_volumes(client, _select_volumes(options, services, found, kept))
     if stack is not None:
-        chosen = stack.only([f"{name}_{service}" for service in services]) if services else stack
-        _remove_images(client, chosen, only_local=rmi == "local")
+        _remove_images(client, _only_named(stack, services), only_local=rmi == "local")
+
+
+def _ignores_files(options: ComposeOptions) -> bool:
+    """Return True for -p without -f. The current folder's file may then be another project's."""
+    return bool(options.project_name) and not options.files
 
 
 def _find_inactive(
     options: ComposeOptions, project: str, services: Sequence[api.ServiceView]
 ) -> list[api.ServiceView]:
-    """Return the services of inactive profiles, which Docker Compose keeps.
-
-    With -p and without -f, nothing is kept, as in Docker. The Compose file in the current folder
-    may then belong to another project.
-    """
-    if options.project_name and not options.files:
+    """Return the services of inactive profiles, which Docker Compose keeps."""
+    if _ignores_files(options):
         return []
     try:
         inactive = options.find_inactive_names(project)
     except SwarmError:  # A project can be removed even if its file is gone or invalid.
         return []
     return [view for view in services if view.service.name in inactive]
-
-
-def _find_external(options: ComposeOptions, services: Sequence[api.ServiceView]) -> set[str]:
-    """Return the volumes that the file or a deployed service mounts as external.
-
-    A volume's own labels don't tell, because the stack may have created it earlier.
-    """
-    specs = [view.spec for view in services]
-    with suppress(SwarmError):  # A project can be removed even if its file is gone or invalid.
-        if options.files or not options.project_name:
-            specs += options.load_stack().services
-    mounts = (mount for spec in specs for mount in spec.task.container.mounts)
-    return {mount.source for mount in mounts if not stack_of(mount.volume_labels)}
-
-
-def _mount_sources(services: Sequence[api.ServiceView]) -> set[str]:
-    return {mount.source for view in services for mount in view.spec.task.container.mounts}
 
 
 def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
@@ -131,30 +112,63 @@ def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
             print_warnings([error.message])
 
 
-def _remove_volumes_of(
-    client: Client,
-    stack: str,
-    removed: Sequence[api.ServiceView],
-    names: Collection[str] | None,
-    external: Collection[str],
-) -> None:
-    """Remove the stack's volumes, except the external ones.
+def _read_specs(options: ComposeOptions, services: Sequence[str]) -> list[api.ServiceSpec]:
+    """Return the file's specs of these services, or of all. Return none without a valid file."""
+    if _ignores_files(options):
+        return []
+    try:
+        stack = options.load_stack(services)
+    except SwarmError:
+        return []
+    return _only_named(stack, services).services
 
-    If `names` is given, remove only these and the anonymous volumes of the removed services.
-    Raise CliError if a volume is still in use.
+
+def _only_named(stack: Stack, services: Sequence[str]) -> Stack:
+    return stack.only([f"{stack.name}_{service}" for service in services]) if services else stack
+
+
+def _select_volumes(
+    options: ComposeOptions,
+    services: Sequence[str],
+    removed: Sequence[api.ServiceView],
+    kept: Sequence[api.ServiceView],
+) -> Iterator[api.Volume]:
+    """Yield the volumes that --volumes deletes, and name the project's others.
+
+    As in Docker, the file decides which named volumes go. With only -p, all of the project's go.
     """
-    copies: dict[str, list[api.Volume]] = {}
-    volumes, warnings = list_volumes(client)
+    deployed = [view.spec for view in removed]
+    specs = _read_specs(options, services) or deployed
+    owners = {spec.annotations.name for spec in specs}
+    mounted, needed = VolumeNames(specs), VolumeNames(view.spec for view in kept)
+    # A volume's own labels don't say that it is external, because the project may have created it.
+    mounts = (mount for spec in (*specs, *deployed) for mount in spec.task.container.mounts)
+    external = {mount.source for mount in mounts if not stack_of(mount.volume_labels)}
+    takes_all = _ignores_files(options) and not services
+    volumes, warnings = list_volumes(options.session.client)
     print_warnings(warnings)
-    for found in (one for one in volumes if one.name not in external):
-        # The labels of a volume on an unreachable node are unknown.
-        is_unlabelled = bool(found.status) and not found.labels and found.name in (names or ())
-        is_ours = stack in (found.stack, stack_of(found.labels)) or (
-            is_unlabelled and found.name.startswith(f"{stack}_")
-        )
+    for found in (one for one in volumes if one.name not in external and one.name not in needed):
         is_attached = any(is_anonymous_volume_of(found, one.service, one.spec) for one in removed)
-        if is_attached or (is_ours and (names is None or found.name in names)):
-            copies.setdefault(shown_name(found), []).append(found)
+        is_declared = found.name in mounted or found.service_name in owners
+        is_ours = options.name in (found.stack, stack_of(found.labels))
+        if is_declared and found.status and not found.labels:
+            # The labels of a volume on an unreachable node are unknown.
+            is_ours |= found.name.startswith(f"{options.name}_")
+        if is_attached or (is_ours and (is_declared or takes_all)):
+            yield found
+        elif is_ours and not services:
+            click.echo(
+                f"Keeping volume {shown_name(found)} on {found.hostname}, which no active service "
+                "of the file mounts",
+                err=True,
+            )
+
+
+def _remove_volumes(client: Client, volumes: Iterable[api.Volume]) -> None:
+    """Remove the volumes, and raise CliError if one is still in use."""
+    copies: dict[str, list[api.Volume]] = {}
+    for found in volumes:
+        copies.setdefault(shown_name(found), []).append(found)
 
     def remove(name: str) -> None:
         click.echo(f"Removing volume {name}")

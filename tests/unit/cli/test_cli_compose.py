@@ -278,7 +278,7 @@ def test_down_removes_volumes_after_tasks_are_gone(
     clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
     monkeypatch.setattr("swarm.client.operations.volumes.time", clock)
     request.getfixturevalue("shop")
-    ended = swarmctl("compose", "down", "-v")
+    ended = swarmctl("compose", "-p", "shop", "down", "-v")
     assert ended.out == "Removing volume shop_rows\nRemoving volume shop_shared\n"
     assert (ended.code, ended.err) == (
         1,
@@ -287,17 +287,31 @@ def test_down_removes_volumes_after_tasks_are_gone(
     assert done[:6] == [*["looked for tasks"] * 3, *["shop_rows"] * 2, "shop_shared"]
 
 
-def test_down_spares_a_volume_that_has_become_external(manager, folder, swarmctl, monkeypatch):
+@pytest.mark.parametrize(
+    ("words", "removed"),
+    [
+        ("-f c.yml down", "x_b x_c1 x_db:/d"),
+        ("-f c.yml down db", "x_b x_db:/d"),
+        ("-f missing.yml down", ""),
+        ("down", "x_a x_b x_c1 x_old x_db:/d x_gone:/d"),
+    ],
+)
+def test_down_deletes_only_the_volumes_of_the_file(
+    manager, folder, swarmctl, monkeypatch, words, removed
+):
     (folder / "c.yml").write_text(
-        "{services: {db: {image: x, volumes: ['a:/a', 'b:/b']}}, "
-        "volumes: {a: {external: true, name: x_a}, b: {}}}"
+        "{services: {db: {image: x, volumes: ['a:/a', 'b:/b'], depends_on: [log]}, "
+        "log: {image: x, volumes: ['c:/c']}}, "
+        "volumes: {a: {external: true, name: x_a}, b: {}, c: {name: 'x_c{{.Task.Slot}}'}}}"
     )
-    volumes = [api.Volume(name=name, labels={STACK_LABEL: "x"}) for name in ("x_a", "x_b")]
+    volumes = [api.Volume(name=f"x_{key}", stack="x") for key in ("a", "b", "c1", "old")]
+    volumes += [api.Volume(alias=f"{s}:/d", service_name=s, stack="x") for s in ("x_db", "x_gone")]
     monkeypatch.setattr(compose_down, "list_volumes", lambda _: (volumes, []))
     for removal in ("remove_stack", "remove_once_free"):
         monkeypatch.setattr(compose_down, removal, lambda *_, **__: None)
-    done = swarmctl("compose", "-f", "c.yml", "-p", "x", "down", "-v")
-    assert (done.code, done.out) == (0, "Removing volume x_b\n")
+    done = swarmctl("compose", "-p", "x", *words.split(), "-v")
+    assert (done.code, done.out.replace("Removing volume", "").split()) == (0, removed.split())
+    assert ("Keeping volume x_old" in done.err) == words.endswith("yml down")
 
 
 def test_down_fails_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):

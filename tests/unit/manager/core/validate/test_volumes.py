@@ -10,6 +10,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import volumes
+from swarm.model.volume_names import VolumeNames
 
 
 class Cluster:
@@ -57,7 +58,7 @@ def spec(source: str) -> api.ServiceSpec:
 
 
 def test_placeholder_in_a_name_matches_any_text() -> None:
-    named = volumes.VolumeNames([spec("db.{{.Task.Slot}}-{{ .Node.Hostname }}"), spec("{{x}}log")])
+    named = VolumeNames([spec("db.{{.Task.Slot}}-{{ .Node.Hostname }}"), spec("{{x}}log")])
     assert [name for name in ("db.1-a", "db.-", "dbx1-a", "log", "weblog") if name in named] == [
         "db.1-a",
         "db.-",
@@ -68,7 +69,7 @@ def test_placeholder_in_a_name_matches_any_text() -> None:
 
 def test_name_is_compared_only_with_similar_templates(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(volumes, "_has_parts", has_parts := Mock(wraps=volumes._has_parts))
-    named = volumes.VolumeNames(spec(f"db{n}-{{{{.Task.Slot}}}}") for n in range(100))
+    named = VolumeNames(spec(f"db{n}-{{{{.Task.Slot}}}}") for n in range(100))
     assert [f"db{n}-1" in named for n in range(200)] == [True] * 100 + [False] * 100
     assert has_parts.call_count == 100
 
@@ -76,7 +77,7 @@ def test_name_is_compared_only_with_similar_templates(monkeypatch: pytest.Monkey
 def test_bind_mounts_and_anonymous_volumes_have_no_name() -> None:
     bind = spec("data")
     bind.task.container.mounts[0].type = api.MOUNT_TYPE_BIND
-    named = volumes.VolumeNames([bind, spec(""), None])
+    named = VolumeNames([bind, spec(""), None])
     assert "data" not in named
     assert "" not in named
 
@@ -159,7 +160,7 @@ def test_anonymous_volume_of_moved_slot_can_be_removed() -> None:
     ids=range(7),
 )
 def test_template_is_matched_without_backtracking(source: str, name: str, is_mounted: bool) -> None:
-    assert (name in volumes.VolumeNames([spec(source)])) == is_mounted
+    assert (name in VolumeNames([spec(source)])) == is_mounted
 
 
 def test_spec_is_read_once_for_many_volumes(monkeypatch: pytest.MonkeyPatch) -> None:
