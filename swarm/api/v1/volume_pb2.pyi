@@ -288,6 +288,7 @@ class VolumeRecord(_message.Message):
     KEY_DIGEST_FIELD_NUMBER: _builtins.int
     WRITERS_FIELD_NUMBER: _builtins.int
     ADOPTED_FIELD_NUMBER: _builtins.int
+    IS_UNCLAIMED_FIELD_NUMBER: _builtins.int
     ABANDONED_FIELD_NUMBER: _builtins.int
     CREATED_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
@@ -311,6 +312,10 @@ class VolumeRecord(_message.Message):
     key_digest: _builtins.bytes
     adopted: _builtins.bool
     """True if a user has named this volume. It then counts as data even without writers."""
+    is_unclaimed: _builtins.bool
+    """True if the volume was on the node before a global service wrote to it. Replicas wait until a
+    user has adopted or abandoned it.
+    """
     abandoned: _builtins.bool
     """True if a user has given up the data. Replicas then neither wait for it nor start on it."""
     created: _builtins.bool
@@ -361,6 +366,7 @@ class VolumeRecord(_message.Message):
         key_digest: _builtins.bytes = ...,
         writers: _abc.Iterable[Global___VolumeWriter] | None = ...,
         adopted: _builtins.bool = ...,
+        is_unclaimed: _builtins.bool = ...,
         abandoned: _builtins.bool = ...,
         created: _builtins.bool = ...,
         service_id: _builtins.str = ...,
@@ -377,7 +383,7 @@ class VolumeRecord(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "expiry", b"expiry", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "disputed_by", b"disputed_by", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stack", b"stack", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "disputed_by", b"disputed_by", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "is_unclaimed", b"is_unclaimed", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stack", b"stack", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

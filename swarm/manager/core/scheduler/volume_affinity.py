@@ -171,7 +171,7 @@ class _Search:
 
     def _exclude_abandoned(self, rows: _Records) -> None:
         for row in rows:
-            if row.abandoned and records.holds_data(row):
+            if row.abandoned and (records.holds_data(row) or row.is_unclaimed):
                 self.affinity.abandoned_by_node[row.node_id] = row.name
 
     def _locate_foreign(self, name: str, rows: _Records) -> None:
@@ -191,7 +191,7 @@ class _Search:
             self._require(name, with_data, are_equal=has_room_for_all or self._are_used(with_data))
         elif is_folder(name):
             return
-        elif reporters := self._find_unrecorded(name):
+        elif reporters := self._find_unclaimed(name, rows):
             self.affinity.undecided[name] = reporters
         elif written := [row for row in allowed if row.writers]:
             self._require(name, written, are_equal=all(map(self._has_global_writer, written)))
@@ -210,11 +210,12 @@ class _Search:
         found = self.affinity.node_ids_by_volume if is_clear else self.affinity.undecided
         found[name] = sorted(row.node_id for row in rows)
 
-    def _find_unrecorded(self, name: str) -> list[str]:
+    def _find_unclaimed(self, name: str, rows: _Records) -> list[str]:
         """Return the nodes for rule 3. If only one node may run the task, nobody has to choose."""
         if len(list(islice(self.nodes.walk(self.demand), 2))) < 2:
             return []
         reporters = records.find_unrecorded(self.view, name)
+        reporters += [records.node_of(self.view, row) for row in rows if row.is_unclaimed]
         return sorted(node.id for node in reporters if self.demand.meets_constraints(node))
 
     @property

@@ -28,10 +28,10 @@ from swarm.manager.core.validate import (
     networks,
     objects,
     releases,
+    renames,
     secrets_configs,
     service,
     stack_versions,
-    volume_writers,
 )
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
@@ -70,12 +70,13 @@ def deploy(
     if request.HasField("check_index"):
         work.check_index(request.check_index)
     orphans = _find_orphans(view, request)
+    renames.check_keeps_data(view, specs, orphans)
     if request.prune:
         # Remove old services first, because a renamed service may need their ports.
         for old in orphans:
             work.remove_service(old)
     else:
-        volume_writers.check_not_renamed(view, specs, orphans)
+        renames.check_single_writer(view, specs, orphans)
     work.prepare_endpoints(specs)
     for spec in specs:
         name = spec.annotations.name

@@ -19,6 +19,7 @@ from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
+from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import (
     belongs_at,
@@ -41,15 +42,26 @@ class HiddenData(NamedTuple):
 
 def check_transaction(view: View, transaction: api.Transaction) -> None:
     """Raise InvalidRequest if a service would find no data, or older data, at a path."""
-    errors = (one.text for one in find_hidden_data(view, transaction) if one.is_refused)
-    if shown := dict.fromkeys(islice(errors, _SHOWN_MAX)):
-        raise FailedPrecondition("\n".join(shown))
+    if errors := _join_errors(find_hidden_data(view, transaction)):
+        raise FailedPrecondition(errors)
+
+
+def judge_rename(view: View, old: api.Service, spec: api.ServiceSpec) -> str:
+    """Return an error if a renamed service would lack the data of its anonymous volumes, or ""."""
+    found = _find_data(view, api.ServiceRevision(service_id=old.id, spec=spec), old.name)
+    unnamed = (data for data in found if data.record.service_id)
+    return _join_errors(one for data in unnamed for one in data.judge_change())
+
+
+def _join_errors(found: Iterable[HiddenData]) -> str:
+    errors = (one.text for one in found if one.is_refused)
+    return "\n".join(dict.fromkeys(islice(errors, _SHOWN_MAX)))
 
 
 def find_hidden_data(view: View, transaction: api.Transaction) -> Iterator[HiddenData]:
     """Yield each path at which a replica would no longer see the data that it has written."""
     for row in new_revisions(transaction):
-        for data in _find_data(view, row):
+        for data in _find_data(view, row, row.spec.annotations.name):
             yield from data.judge_change()
 
 
@@ -64,15 +76,15 @@ def consent_of(view: View, service_name: str) -> str:
     return revision_id(service.id, service.task_revision)
 
 
-def _find_data(view: View, row: api.ServiceRevision) -> Iterator[_Data]:
-    """Yield what the service's replicas have written and not given up, if its mounts change."""
-    name = row.spec.annotations.name
+def _find_data(view: View, row: api.ServiceRevision, name: str) -> Iterator[_Data]:
+    """Yield what the named service has written and not given up, if `row` may hide it."""
     written = view.find(api.VolumeRecord, by_writing_service, name)
     service = view.service_by_name(name) if written else None
     old = view.current_spec(service.id) if service else None
     if not written or not (old or anonymous.can_inherit(row.spec)):
         return
-    if old and old.task.container.mounts == row.spec.task.container.mounts:
+    has_same_mounts = old and old.task.container.mounts == row.spec.task.container.mounts
+    if has_same_mounts and name == row.spec.annotations.name:
         return
     shared, consent = records.shared_sources(view, row.service_id), consent_of(view, name)
     for record in written:
@@ -109,6 +121,10 @@ class _Data:
     def _new_mounts(self) -> Sequence[api.Mount]:
         return self.new.spec.task.container.mounts
 
+    @property
+    def _is_renamed(self) -> bool:
+        return self.writer.service_name != self.new.spec.annotations.name
+
     def judge_change(self) -> Iterator[HiddenData]:
         for path in self._find_paths():
             if not self._stays_at(path):
@@ -131,7 +147,7 @@ class _Data:
 
     def _is_own(self, record: api.VolumeRecord) -> bool:
         is_creator = record.service_id == self.new.service_id
-        return is_creator or anonymous.inherits(self.view, self.new.spec, record)
+        return is_creator or anonymous.inherits(self.view, self.old or self.new.spec, record)
 
     def _stays_at(self, path: str) -> bool:
         before, after = _mount_over(self._old_mounts, path), _mount_over(self._new_mounts, path)
@@ -139,7 +155,7 @@ class _Data:
             return _is_at(after, path)
         if before and self._name_of(before) == self.record.name:
             return after is not None and self._locate(after, path) == self._locate(before, path)
-        if not self.record.service_id:
+        if not self.record.service_id or self._is_renamed:
             return False
         if after and _is_at(after, path):
             return is_anonymous_mount(after)
@@ -152,10 +168,12 @@ class _Data:
         name = self._name_of(mount) if mount and _is_at(mount, path) else ""
         if not (mount and _is_at(mount, path)) or is_anonymous_mount(mount):
             name = self._find_anonymous(path)
+        # Outside a stack, a new service without the mount may only reuse a name.
+        is_same_service = self.old or mount or stack_of(self.new.spec.annotations.labels)
         if self._is_outdated(name):
             found = f"older data, because the {describe_data(self.view, name)} lacks later writes"
             yield self._refuse(path, found, "")
-        elif not self._has_data(name) and (self.old or mount):
+        elif not self._has_data(name) and is_same_service:
             is_free = mount and is_local_volume(mount) and not any(self._find_copies(name))
             yield self._refuse(path, "none of its data", name if is_free else "")
         elif not any(map(self._is_exact_copy, self._find_related(name))):
@@ -168,7 +186,9 @@ class _Data:
     def _find_anonymous(self, path: str) -> str:
         """Return the name of the anonymous volume that the replica has had at the path before."""
         task = self._stand_in
-        rows = anonymous.find_in_slot(self.view, task.service_name, task)
+        rows = (
+            () if self._is_renamed else anonymous.find_in_slot(self.view, task.service_name, task)
+        )
         own = (row for row in rows if self._is_own(row) and row.name != self.record.name)
         return next((row.name for row in own if belongs_at(row, row.slot, path)), "")
 
@@ -244,10 +264,15 @@ class _Data:
         alias = alias_of(view, name)
         source = source or (f"{self.record.hostname}:{name}" if is_folder(name) else alias)
         copy = f"`swarmctl volume create --from {source} {new_name or 'NAME'}`"
+        if new_name:
+            remedy = f"To stop it and take the data along, run {copy} first."
+        elif self.record.service_id:
+            remedy = f"To stop it and take the data along, run {copy} and mount NAME there."
+        else:
+            remedy = "Keep that mount (instead of a rollback, add it to the older file and deploy)."
         return HiddenData(
             f"At {path}, service {service} has the {describe_data(view, name)}, and would find "
-            f"{found}. To take the data along, run {copy}"
-            f"{' first' if new_name else ' and mount NAME there'}. To start without it, run "
+            f"{found}. {remedy} To start without this data, run "
             f"`swarmctl volume abandon --service {service} {alias}` first."
         )
 

@@ -5,22 +5,20 @@ program can share its folder.
 """
 
 import posixpath
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.model.autoscaling import most_replicas
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_scaled_to_zero
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
-from swarm.model.stacks import short_name, stack_of
-from swarm.model.volumes import describe_volume, is_local_volume, writable_sources
+from swarm.model.volumes import is_local_volume, writable_sources
 
-_ALLOW = f"If the program can share its files, add the label {MULTI_WRITER.label}=true."
+SHARING_HINT = f"If the program can share its files, add the label {MULTI_WRITER.label}=true."
 
 
 def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> None:
@@ -35,49 +33,17 @@ def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> Non
     for volume in filter(before.__contains__, _common_data(view, new)):
         raise FailedPrecondition(
             f"Service {name} can't have {most_replicas(new)} replicas, because all of them "
-            f"would write to {describe_data(view, volume)}. That destroys a database. {_ALLOW}"
+            f"would write to {describe_data(view, volume)}. That destroys a database. "
+            f"{SHARING_HINT}"
         )
 
 
-def check_not_renamed(
-    view: View, specs: Sequence[api.ServiceSpec], orphans: Iterable[api.Service]
-) -> None:
-    """Raise InvalidRequest if a renamed service would write to its data beside its old self.
-
-    `orphans` are the services that a deployment of these specs leaves running.
-    """
-    orphan_by_role = {
-        role: row
-        for row in orphans
-        if view.find(api.VolumeRecord, by_writing_service, row.name)
-        for role in _roles_of(view, view.current_spec(row.id))
-    }
-    for spec in specs if orphan_by_role else ():
-        present = view.service_by_name(name := spec.annotations.name)
-        had = _roles_of(view, view.current_spec(present.id)) if present else []
-        for role in _roles_of(view, spec):
-            if (old := orphan_by_role.get(role)) and role not in had:
-                raise FailedPrecondition(
-                    f"Service {name} would write to {describe_volume(role[1])} beside {old.name}, "
-                    "which is no longer in the file. If you have renamed it, deploy with --prune, "
-                    f"or `compose up` with --remove-orphans. {_ALLOW}"
-                )
-
-
-def _roles_of(view: View, spec: api.ServiceSpec) -> list[tuple[str, str, str]]:
-    """Return the image, source and subpath of each mount that a server must have to itself."""
+def exclusive_mounts(view: View, spec: api.ServiceSpec) -> list[api.Mount]:
+    """Return the mounts that a running server must have to itself."""
     if is_job(spec) or is_container(spec) or is_scaled_to_zero(spec) or MULTI_WRITER.value_in(spec):
         return []
-    container, stack = spec.task.container, stack_of(spec.annotations.labels)
-    repository = container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    # Compose names the image that it builds after the service.
-    is_built = repository == f"{stack}-{short_name(stack, spec.annotations.name)}"
     data = {*_written_volumes(spec), *_common_data(view, spec)}
-    return [
-        ("" if is_built else repository, mount.source, mount.volume_subpath)
-        for mount in container.mounts
-        if posixpath.normpath(mount.source) in data and ".Service" not in mount.source
-    ]
+    return [one for one in spec.task.container.mounts if posixpath.normpath(one.source) in data]
 
 
 def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
@@ -89,7 +55,7 @@ def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     if common and replicas > 1:
         yield (
             f"{replicas} replicas write to {describe_data(view, common[0])}. Replicas on one node "
-            f"share its files, and each other node has separate files. {_ALLOW}"
+            f"share its files, and each other node has separate files. {SHARING_HINT}"
         )
     rows = records.records_written_by(view, spec.annotations.name, 1)
     data = [*volumes, *common, *(row.name for row in rows if row.service_id)]
@@ -97,13 +63,13 @@ def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
         yield (
             "With the order start-first, the old and the new task write to "
             f"{describe_data(view, data[0])} at the same time. Use stop-first for a database. "
-            f"{_ALLOW}"
+            f"{SHARING_HINT}"
         )
     for volume in volumes:
         if twin := _find_twin(view, spec, volume):
             yield (
                 f"Service {twin} runs the same program on volume {volume}, so both write to it. "
-                f"If you have renamed the service, remove {twin}. {_ALLOW}"
+                f"If you have renamed the service, remove {twin}. {SHARING_HINT}"
             )
 
 

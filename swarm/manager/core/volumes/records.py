@@ -225,11 +225,15 @@ def _record_mount(
     must_exist = old is not None and old.created and holds_data(old) and not old.abandoned
     task.volumes.add(name=name, writable=written_at is not None, must_exist=must_exist)
     is_unrecorded = old is None and is_reported(node, name)
-    if not task.slot and (is_unrecorded or (old is not None and old.abandoned)):
-        return  # A global task uses whatever its node has. Only a user decides if that is data.
+    if not task.slot and (old.abandoned if old else is_unrecorded and written_at is None):
+        return
     record = reopen_record(old, name, node)
+    if task.slot:
+        record.adopted |= is_unrecorded or record.is_unclaimed
+    else:  # A global task uses whatever its node has. Only a user decides if replicas may do so.
+        record.is_unclaimed |= is_unrecorded
     # An anonymous volume that a spec names must outlive the service that created it.
-    record.adopted |= is_unrecorded or bool(record.service_id)
+    record.adopted |= bool(record.service_id)
     anonymous.cancel_expiry(record)
     if written_at is not None:
         add_writer(record, task, is_certain=False).target = written_at

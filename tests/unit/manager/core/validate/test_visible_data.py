@@ -101,6 +101,17 @@ def test_plan_refuses_to_hide_a_volume_of_0_2_0(replicas) -> None:
         plan(cluster.store, [change], cluster.ids, cluster.now_ns)
 
 
+def test_mount_cannot_be_dropped_between_down_and_up() -> None:
+    cluster = running("data:/x")
+    cluster.down()
+    with pytest.raises(InvalidRequest, match="Keep that mount"):
+        cluster.deploy(db())
+    cluster.choose("data", service="g_db")
+    for _ in range(2):
+        cluster.deploy(db())
+        cluster.down()
+
+
 def test_consent_covers_only_the_next_change() -> None:
     cluster = running("data:/d")
     cluster.choose("data", service="g_db")
@@ -178,6 +189,26 @@ def test_renamed_service_needs_prune(mount) -> None:
     cluster.deploy(renamed, prune=True)
 
 
+@pytest.mark.parametrize("prune", [False, True])
+@pytest.mark.parametrize("mount", ["", "/d", "empty:/d"])
+def test_rename_must_not_lose_an_anonymous_volume(mount, prune) -> None:
+    cluster, renamed = running(), db(*mount.split(), name="g_pg")
+    cluster.down()
+    cluster.deploy(db())
+    with pytest.raises(InvalidRequest, match=r"(?s)renamed to g_pg.*--from g_db:/d"):
+        cluster.deploy(renamed, prune=prune)
+    cluster.choose("g_db:/d", service="g_db")
+    cluster.deploy(renamed, prune=prune)
+
+
+def test_rename_passes_with_a_copy_or_another_program() -> None:
+    cluster, other = running(), db(name="g_cache")
+    other.task.container.image = "redis"
+    cluster.deploy(other)
+    cluster.change_node("a", lambda node: node.description.volumes.add(name="copy"))
+    cluster.deploy(db(name="g_a"), db("copy:/d", name="g_b"), prune=True)
+
+
 def test_services_may_share_a_volume_on_purpose() -> None:
     cluster, labelled = running("data:/d"), db("data:/d", name="g_c")
     cluster.deploy(db("data:/d"), db("data:/d", name="g_a"))
@@ -200,6 +231,19 @@ def test_global_service_needs_the_data_on_each_node() -> None:
     cluster.change_node("a", lambda node: node.description.volumes.add(name="data"))
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("data:/d", replicas=None))
+
+
+def test_global_service_keeps_a_volume_that_it_has_found() -> None:
+    cluster, found = DataCluster(), db("data:/d", replicas=None)
+    for node_id in "ab":
+        cluster.change_node(node_id, lambda node: node.description.volumes.add(name="data"))
+    cluster.deploy(found)
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("other:/d", replicas=None))
+    cluster.deploy(found, db("data:/d", name="g_one"))
+    assert not cluster.running(cluster.store.service_by_name("g_one").id)
+    cluster.choose("data", nodes=["b"], action=api.VOLUME_ACTION_CHOOSE)
+    assert cluster.task("g_one").node_id == "b"
 
 
 def test_alias_gives_up_global_volumes_of_different_names() -> None:

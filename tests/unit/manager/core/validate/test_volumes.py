@@ -10,6 +10,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import volumes
+from swarm.model import volume_names
 from swarm.model.volume_names import VolumeNames
 
 
@@ -68,7 +69,9 @@ def test_placeholder_in_a_name_matches_any_text() -> None:
 
 
 def test_name_is_compared_only_with_similar_templates(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(volumes, "_has_parts", has_parts := Mock(wraps=volumes._has_parts))
+    monkeypatch.setattr(
+        volume_names, "_has_parts", has_parts := Mock(wraps=volume_names._has_parts)
+    )
     named = VolumeNames(spec(f"db{n}-{{{{.Task.Slot}}}}") for n in range(100))
     assert [f"db{n}-1" in named for n in range(200)] == [True] * 100 + [False] * 100
     assert has_parts.call_count == 100
