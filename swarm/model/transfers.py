@@ -76,3 +76,9 @@ def used_node_ids(transfer: api.Transfer) -> list[str]:
 def held_node_ids(transfer: api.Transfer) -> list[str]:
     """Return the nodes on which no task may use the transfer's volumes now."""
     return used_node_ids(transfer) if transfer.phase >= api.TRANSFER_PHASE_STOPPING else []
+
+
+def find_result(node: api.Node | None, step_id: str) -> api.StepResult | None:
+    """Return the result that this node reports. What other nodes say about a step doesn't count."""
+    results = node.description.step_results if node is not None else ()
+    return next((result for result in results if result.step_id == step_id), None)

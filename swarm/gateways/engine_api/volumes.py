@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 from swarm import api
 from swarm.client import Client, InUseError, NotFoundError
 from swarm.client.operations.container_lookup import list_containers
@@ -11,6 +9,7 @@ from swarm.client.operations.volumes import (
     create_volume,
     list_volumes,
     prune_volumes,
+    remove_once_free,
     remove_volumes,
 )
 from swarm.gateways.engine_api.protocol import ConflictError, Request, Response, Route
@@ -19,10 +18,6 @@ from swarm.model.docker.json_values import Json, get_map, get_text, reject_keys
 from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.rejections import volume_in_use_message
-
-# A node deletes a container shortly after it is removed from the cluster. No event reports this, so
-# we poll.
-_RELEASE_TIMEOUT_S, _RELEASE_POLL_S = 10.0, 0.1
 
 
 def _list_volumes(request: Request) -> Json:
@@ -59,7 +54,8 @@ def _remove_volume(request: Request) -> Response:
     """Remove a volume from all nodes. With `force`, a missing volume isn't an error."""
     client, name = request.client, request.path["id"]
     try:
-        remove_volumes(client, _await_release(client, name))
+        remove = remove_volumes if _is_mounted(client, name) else remove_once_free
+        remove(client, _find_volumes(client, name))
     except NotFoundError:
         if not request.get_bool("force"):
             raise
@@ -79,21 +75,6 @@ def _containers_with(client: Client, name: str) -> list[str]:
         if (container.is_standalone or container.state in ALIVE_STATES)
         and any(mount.source == name for mount in container.spec.task.container.mounts)
     ]
-
-
-def _await_release(client: Client, name: str) -> list[api.Volume]:
-    """Wait until removed containers have released the volumes with this name, and return them.
-
-    Stop waiting after _RELEASE_TIMEOUT_S, or if an existing service still mounts the volume.
-    """
-    deadline = time.monotonic() + _RELEASE_TIMEOUT_S
-    volumes = _find_volumes(client, name)
-    while any(found.in_use for found in volumes) and time.monotonic() < deadline:
-        if _is_mounted(client, name):
-            break
-        time.sleep(_RELEASE_POLL_S)
-        volumes = _find_volumes(client, name)
-    return volumes
 
 
 def _is_mounted(client: Client, name: str) -> bool:

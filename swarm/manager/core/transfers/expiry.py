@@ -16,6 +16,7 @@ from swarm.manager.core.store.kinds import by_discarding_node, by_mounted_volume
 from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.messages import copy_with
+from swarm.model.transfers import find_result
 from swarm.model.units import NS_PER_HOUR
 
 _STEP_PREFIX = "discard."
@@ -31,7 +32,7 @@ def advance_expiry(ctx: PassContext, record_id: str) -> int | None:
     old = draft.get(api.VolumeRecord, record_id)
     if old is None or not old.service_id or draft.has_changed(old):
         return None
-    record, result = copy_with(old), _find_result(draft, old)
+    record, result = copy_with(old), find_result(draft.node(old.node_id), _step_id(old))
     if record.adopted or anonymous.owner_of(draft.base, record) is not None:
         anonymous.cancel_expiry(record)
     elif not record.HasField("expiry"):
@@ -95,9 +96,3 @@ def answered_record_ids(node: api.Node) -> Iterator[str]:
 
 def _step_id(record: api.VolumeRecord) -> str:
     return f"{_STEP_PREFIX}{record.expiry.at_ns}.{record.expiry.phase}.{record.name}"
-
-
-def _find_result(view: View, record: api.VolumeRecord) -> api.StepResult | None:
-    results = (view.node(record.node_id) or api.Node()).description.step_results
-    step_id = _step_id(record)
-    return next((result for result in results if result.step_id == step_id), None)

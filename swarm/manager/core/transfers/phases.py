@@ -18,7 +18,7 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import find_users
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
-from swarm.model.transfers import has_ended, is_copy
+from swarm.model.transfers import find_result, has_ended, is_copy
 from swarm.model.units import NS_PER_HOUR
 
 _Phase = api.TransferPhase.ValueType
@@ -75,7 +75,7 @@ def _find_error(ctx: PassContext, transfer: api.Transfer) -> str:
 
 def _failures(view: View, transfer: api.Transfer) -> Iterator[str]:
     for node_id, step in steps.steps_of(view, transfer):
-        result = steps.find_result(view, node_id, step)
+        result = find_result(view.node(node_id), step.id)
         if result is not None and result.error:
             yield f"On {view.node_name(node_id)}: {result.error}"
 
@@ -83,7 +83,8 @@ def _failures(view: View, transfer: api.Transfer) -> Iterator[str]:
 def _collect_results(view: View, transfer: api.Transfer) -> list[api.StepResult] | None:
     """Return the results of the phase's steps, or None while one of them is missing."""
     awaited = [one for one in steps.steps_of(view, transfer) if not steps.is_standing(one[1])]
-    results = [result for one in awaited if (result := steps.find_result(view, *one)) is not None]
+    reported = (find_result(view.node(node_id), step.id) for node_id, step in awaited)
+    results = list(filter(None, reported))
     return results if len(results) == len(awaited) else None
 
 

@@ -53,12 +53,6 @@ def is_standing(step: api.VolumeStep) -> bool:
     return step.WhichOneof("action") in _STANDING_ACTIONS
 
 
-def find_result(view: View, node_id: str, step: api.VolumeStep) -> api.StepResult | None:
-    """Return the step's result. What other nodes say about the step doesn't count."""
-    results = (view.node(node_id) or api.Node()).description.step_results
-    return next((result for result in results if result.step_id == step.id), None)
-
-
 def open_as_owner(view: View, target: api.BackupTarget, name: str) -> api.Repository:
     """Return how a manager opens one of the target's repositories, with the user's password."""
     repository = api.Repository(
