@@ -2,10 +2,13 @@
 
 from itertools import count
 
+import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.manager.core.validate import visible_data
+from swarm.manager.core.volumes import anonymous
 from tests.support.stories.commands import RULED_METHODS, Story, new_spec
 from tests.support.stories.growth import (
     check_bounded,
@@ -13,6 +16,7 @@ from tests.support.stories.growth import (
     count_leftovers,
     finish_task,
 )
+from tests.support.stories.memory import DataDeletedError, DataHiddenError
 from tests.support.stories.world import DAY_S, World
 
 METHODS_BY_REASON = {
@@ -42,6 +46,23 @@ METHODS_BY_REASON = {
 
 def test_stories_neither_delete_nor_hide_data() -> None:
     run_state_machine_as_test(Story, settings=settings(max_examples=25, stateful_step_count=20))
+
+
+def test_story_notices_a_missing_refusal(monkeypatch) -> None:
+    monkeypatch.setattr(visible_data, "check_transaction", lambda *_: None)
+    story = Story()
+    story.begin(workers=0, file={"app_db": ("single", "")})
+    with pytest.raises(DataHiddenError):
+        story.stack_deploy(file={"app_db": ("single", "a")}, prune=False)
+
+
+def test_story_notices_an_early_expiry(monkeypatch) -> None:
+    monkeypatch.setattr(anonymous, "KEEP_NS", anonymous.KEEP_NS // 2)
+    story = Story()
+    story.begin(workers=0, file={"app_db": ("single", "")})
+    story.stack_rm()
+    with pytest.raises(DataDeletedError):
+        story.wait_days(days=6)
 
 
 def test_each_changing_request_has_a_rule_or_a_reason() -> None:

@@ -73,7 +73,7 @@ def _send_choice(client: Client, request: api.ChooseVolumesRequest, plan: bool) 
     for one in client.volumes.choose(request):
         if request.service:
             may = "may" if request.action == api.VOLUME_ACTION_ABANDON else "may not"
-            click.echo(f"The next change of {request.service} {may} leave {one.description}.")
+            click.echo(f"Your next change {may} start {request.service} without {one.description}.")
         else:
             click.echo(f"{'Abandoned' if one.abandoned else 'Tasks can use'} {one.description}.")
     return None

@@ -25,6 +25,7 @@ from swarm.model.docker.task_status import desired_state
 from swarm.model.modes import mode_name
 from swarm.model.networks import PREDEFINED
 from swarm.model.reference import display_image
+from swarm.model.stacks import STACK_LABEL
 from swarm.model.tasks import container_name_of
 from swarm.model.times import parse_time
 
@@ -332,7 +333,8 @@ FILTERS: Mapping[str, Mapping[str, Filter]] = {
     "volume": {
         "dangling": _flag(lambda v: v.dangling),
         "driver": _equal(lambda v: v.driver),
-        "label": _label(lambda v: v.labels),
+        # Only the managers know the stack of an anonymous or copied volume.
+        "label": _label(lambda v: {STACK_LABEL: v.stack, **v.labels} if v.stack else v.labels),
         "name": Filter(
             lambda v, text: _matches_name(v.name, text) or _matches_name(v.alias or v.name, text)
         ),

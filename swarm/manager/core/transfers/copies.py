@@ -13,7 +13,7 @@ from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_writer, by_writing_service
-from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import group_of, mounted_by
 from swarm.model.containers import is_container
@@ -45,6 +45,8 @@ def list_obstacles(view: View, copy: api.Transfer) -> Iterator[str]:
     record = records.get_record(view, source, copy.node_id) or api.VolumeRecord()
     if record.expiry.phase == api.EXPIRY_PHASE_DELETING:
         yield f"The {describe_data(view, source)} has expired, and its node is deleting it."
+    if marks.is_disputed(record):
+        yield f"The {marks.describe_dispute(view, record)}"
     yield from _check_name_free(view, name, copy.node_id, record)
     yield from _check_writers(view, copy)
     for task, written in _list_writes(view, copy.node_id):

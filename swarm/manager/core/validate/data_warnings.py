@@ -30,12 +30,15 @@ def _name_all(view: View, rows: Iterable[api.VolumeRecord]) -> str:
 
 def _describe_kept(view: View, transaction: api.Transaction) -> Iterator[str]:
     deleted = (change.delete for change in transaction.changes if change.HasField("delete"))
-    services = (view.service(one.id) for one in deleted if one.table == api.TABLE_SERVICE)
-    rows = (row for service in filter(None, services) for row in anonymous.owned_by(view, service))
+    ids = [one.id for one in deleted if one.table == api.TABLE_SERVICE]
+    services = filter(None, map(view.service, ids))
+    rows = (row for service in services for row in anonymous.owned_by(view, service))
     if names := _name_all(view, (row for row in rows if not row.adopted)):
+        has_heir = any(anonymous.can_inherit(view.current_spec(key)) for key in ids)
         yield (
-            f"The data in these anonymous volumes is kept for {anonymous.KEEP_DAYS} days: {names}. "
-            "A service of the same name gets it back. `swarmctl volume create --from` copies it."
+            f"Any data in these anonymous volumes is kept for {anonymous.KEEP_DAYS} days: {names}. "
+            f"{'A service of the same name gets it back. ' if has_heir else ''}"
+            "`swarmctl volume create --from` copies it."
         )
 
 
@@ -43,10 +46,12 @@ def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
     name, spec = row.spec.annotations.name, row.spec
     left = () if view.service(row.service_id) else view.find(api.VolumeRecord, by_owner, name)
     rows = (one for one in left if anonymous.inherits(view, spec, one))
-    if names := _name_all(view, (one for one in rows if not anonymous.is_covered(one, spec))):
+    mounted = [one for one in rows if not anonymous.is_covered(one, spec)]
+    if names := _name_all(view, mounted):
+        lack = ", without later writes to its copy" if any(one.lineage for one in mounted) else ""
         yield (
-            f"Service {name} gets back the data in {names}. To start empty, remove the service, "
-            "and then the volume with `swarmctl volume rm`."
+            f"Service {name} gets back the data in {names}{lack}. To start empty, remove the "
+            "service, and then the volume with `swarmctl volume rm`."
         )
     unfit = (one for one in left if is_per_node(spec) == bool(one.slot))
     if anonymous.can_inherit(spec) and (names := _name_all(view, unfit)):

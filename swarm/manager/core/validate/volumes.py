@@ -16,7 +16,7 @@ from swarm.manager.core.store.kinds import owner_name_of
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.volumes import anonymous, records
+from swarm.manager.core.volumes import anonymous, marks, records
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
@@ -137,8 +137,12 @@ def _with_record(
     transfers = find_transfers(view, [volume.name], volume.node_id)
     remarks = ["abandoned" if record.abandoned else "", status, *map(_describe_state, transfers)]
     remarks.append(_describe_expiry(record))
-    shown = copy_with(volume, status=", ".join(filter(None, remarks)))
+    if marks.is_disputed(record):
+        remarks.append("may be outdated")
     owner = anonymous.owner_of(view, record)
+    if owner and not record.adopted and anonymous.is_covered(record, view.current_spec(owner.id)):
+        remarks.append("replaced by another mount")
+    shown = copy_with(volume, status=", ".join(filter(None, remarks)))
     shown.alias = anonymous.alias_of(view, record.name) if record.target else ""
     shown.service_name = owner.name if owner else owner_name_of(record)
     shown.stack = record.stack
