@@ -309,7 +309,7 @@ class Loader:
             dialect=self._dialect,
             contents=contents,
             notes=(*unset, *unused, *chosen.notes, *left_out),
-            unselected=chosen.unselected,
+            unselected=chosen.unselected if self._dialect is Dialect.COMPOSE else (),
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.
             **sections | {"volumes": _section_entries(tree, "volumes")},
         )

@@ -43,5 +43,5 @@ class Project:
     dialect: Dialect
     contents: Contents = field(default_factory=dict[tuple[str, str], bytes])
     notes: tuple[Note, ...] = ()
-    # The services of the active profiles that were left out, because others were selected by name.
+    # The services that were left out, but are no orphans. `stack deploy --prune` spares none.
     unselected: tuple[str, ...] = ()

@@ -27,7 +27,7 @@ class Chosen:
     notes: tuple[Note, ...]
     # True if services were selected by name, in which case unused resources are dropped.
     partly: bool
-    # The other services of the active profiles.
+    # The file's other services, including those of inactive profiles.
     unselected: tuple[str, ...]
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
@@ -60,7 +60,7 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     }
     meant = _with_dependencies(selection.services or enabled, enabled)
     kept, notes = _without_providers({name: enabled[name] for name in enabled if name in meant})
-    unselected = tuple(name for name in enabled if name not in meant)
+    unselected = tuple(name for name in every if name not in meant)
     return Chosen(kept, notes, bool(selection.services), unselected)
 
 

@@ -18,7 +18,7 @@ from swarm.cli.compose.images import image_flags, provide_images, select_builds,
 from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.running import parse_scale
 from swarm.cli.compose.startup import Startup
-from swarm.cli.compose.stop import remove_services, timeout_option
+from swarm.cli.compose.stop import timeout_option
 from swarm.cli.compose.watcher import Watcher
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
@@ -39,7 +39,6 @@ from swarm.client.operations.stacks import plan_stack, send_stack
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.stack import Stack
 from swarm.model.limits import NAME_LENGTH_MAX
-from swarm.model.stacks import ONE_OFF_OF_LABEL
 
 _FOREGROUND_FLAGS = (
     "abort_on_container_exit", "abort_on_container_failure", "exit_code_from", "attach",
@@ -141,7 +140,7 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     if flags["timeout"] is not None and not is_attached:
         print_warnings(["--timeout has no effect in the background. Set stop_grace_period."])
     foreground = _foreground(options.session, stack, named, startup, flags) if is_attached else None
-    _submit(options, deployment, named, flags)
+    _submit(deployment, named, flags)
     if watcher is not None:
         threading.Thread(target=watcher.run, daemon=True).start()
     if foreground is not None:
@@ -158,7 +157,7 @@ def create(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> 
     flags |= {"no_start": True, "no_deps": False, "always_recreate_deps": False, "quiet": False}
     stack = _read_request(options, services, flags)
     deployment = Deployment.prepare(options.session, stack, flags)
-    _submit(options, deployment, _find_names(stack, services) or stack.names, flags)
+    _submit(deployment, _find_names(stack, services) or stack.names, flags)
 
 
 @docker_command(
@@ -299,45 +298,21 @@ def _plan(
     deployed = {state.name: state.view.spec for state in deployment.before}
     print_warnings(pin_images(client, select_pulled(stack, flags), deployed, deployment.login))
     stack = select_builds(client, stack, flags)
-    inactive = options.find_inactive_names(stack.name) if prune else set[str]()
-    kept = [spec for name, spec in deployed.items() if name in inactive]
-    stack = replace(stack, services=[*stack.services, *kept])
     answer, _ = plan_stack(
         client, stack, prune=prune, check_index=flags["check_index"], resolve=None
     )
     return print_plan(answer, flags["format"])
 
 
-def _submit(
-    options: ComposeOptions, deployment: Deployment, named: Sequence[str], flags: dict[str, Any]
-) -> None:
-    stack, prune = deployment.stack, flags["remove_orphans"]
+def _submit(deployment: Deployment, named: Sequence[str], flags: dict[str, Any]) -> None:
     recreate, keep = _apply_flags(deployment, named, flags)
-    inactive = options.find_inactive_names(stack.name) if prune else set[str]()
-    if any(state.name in inactive for state in deployment.before):
-        # Managers would also prune the services of inactive profiles, which Docker Compose keeps.
-        orphans = _find_orphans(deployment.before, {*stack.names, *inactive})
-        remove_services(options.session.client, orphans, quiet=flags["quiet"])
-        prune = False
     deployment.submit(
         recreate=recreate,
         keep=keep,
-        prune=prune,
+        prune=flags["remove_orphans"],
         check_index=flags.get("check_index"),
         quiet=flags["quiet"],
     )
-
-
-def _find_orphans(
-    states: Iterable[ServiceState], declared: Collection[str]
-) -> list[api.ServiceView]:
-    """Return the services that aren't declared, except unfinished `compose run` containers."""
-    return [
-        state.view
-        for state in states
-        if state.name not in declared
-        and (state.is_stopped or ONE_OFF_OF_LABEL not in state.view.spec.annotations.labels)
-    ]
 
 
 def _foreground(

@@ -103,16 +103,10 @@ def test_no_recreate_keeps_a_running_service(deployed, swarmctl):
     assert deployed[-1].services[0].task.container.image == "db"
 
 
-def test_services_of_inactive_profiles_are_no_orphans(deployed, cluster, swarmctl):
-    text = SHOP + "  debug: {image: debug, profiles: [tools]}\n"
-    Path("compose.yaml").write_text(text + "  old: {image: old}\n")
-    assert swarmctl("compose", "--profile", "tools", "up", "-d", "--remove-orphans").code == 0
-    one_off = swarmctl("compose", "run", "-d", "web").out.strip()
-    Path("compose.yaml").write_text(text)
+def test_services_of_inactive_profiles_are_no_orphans(deployed, swarmctl):
+    Path("compose.yaml").write_text(SHOP + "  debug: {image: debug, profiles: [tools]}\n")
     assert swarmctl("compose", "up", "-d", "--remove-orphans").code == 0
-    assert (deployed[0].prune, deployed[-1].prune) == (True, False)
-    left = {service.name for service in cluster.services.values()}
-    assert left == {"shop_db", "shop_web", "shop_debug", one_off}
+    assert (deployed[-1].prune, deployed[-1].unselected_services) == (True, ["debug"])
 
 
 def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):

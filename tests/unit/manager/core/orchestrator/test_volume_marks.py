@@ -6,6 +6,8 @@ from swarm import api
 from swarm.manager.core import recovery
 from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.store import Store
+from swarm.manager.core.transfers import copies
+from swarm.manager.core.validate.volumes import with_records
 from swarm.manager.core.volumes import marks, records
 from swarm.model.messages import copy_with
 from tests.unit.manager.core.orchestrator.test_data_placement import (
@@ -138,6 +140,15 @@ def test_lying_node_neither_stops_nor_attracts_a_task(cluster, volume):
     choose(cluster, CHOOSE, "a", volume=volume)
     connect(cluster, disks)
     assert not problems(cluster)
+
+
+def test_disputed_volume_is_marked_and_not_copied(cluster, volume):
+    backup, disks = back_up(cluster), abandon(cluster, volume)
+    restore(cluster, backup)
+    connect(cluster, disks)
+    assert "may be outdated" in next(with_records(cluster.store, {})).status
+    copy = api.Transfer(volumes=[volume, "new"], node_id="a")
+    assert "volume choose" in next(copies.list_obstacles(cluster.store, copy))
 
 
 def test_marks_older_than_the_backup_are_ignored(cluster, volume):
