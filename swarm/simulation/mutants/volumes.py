@@ -10,6 +10,7 @@ from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.store import Draft
 from swarm.manager.core.validate import volumes
 from swarm.manager.core.volumes import records, writers
+from swarm.model import volume_names
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.patching import Real, mutant, stub
@@ -43,7 +44,7 @@ def ended_writer_forgotten(real: Real, draft: Draft, task: api.Task) -> None:
 
 
 # This planted bug prunes the volumes whose names come from a template.
-stub("templated-volume-pruned", volumes._has_parts, returns=False)
+stub("templated-volume-pruned", volume_names._has_parts, returns=False)
 
 # This planted bug schedules tasks as if they had no volumes.
 stub("volumes-ignored", volume_affinity.affinity_of, returns=None)
