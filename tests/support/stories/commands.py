@@ -160,6 +160,8 @@ class Story(RuleBasedStateMachine):
             (self._copy if takes_data else self._leave)(*words)
             self.look_around(_SETTLE_S)
         repeat()
+        if self.refusal[0] not in ("", text):  # Each refusal has the commands for one volume.
+            self.follow_advice(takes_data=takes_data)
 
     # Stacks
 

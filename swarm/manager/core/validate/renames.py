@@ -35,7 +35,7 @@ def check_keeps_data(
         if errors and all(errors):
             raise FailedPrecondition(
                 f"Service {old.name} seems to be renamed to {added[0].annotations.name}, and "
-                f"anonymous volumes don't follow a new name.\n{errors[0]}"
+                f"anonymous volumes don't follow a new name. {errors[0]}"
             )
 
 

@@ -30,32 +30,37 @@ from swarm.model.volumes import (
     is_local_volume,
 )
 
-# An error shows the remedies for this many volumes. The next attempt shows more.
+# An error names this many volumes. The next attempt names more.
 _SHOWN_MAX = 5
 
 
 class HiddenData(NamedTuple):
     text: str
+    alias: str = ""
     # If False, the replica gets other data, and the user only has to know that.
     is_refused: bool = True
 
 
 def check_transaction(view: View, transaction: api.Transaction) -> None:
     """Raise InvalidRequest if a service would find no data, or older data, at a path."""
-    if errors := _join_errors(find_hidden_data(view, transaction)):
-        raise FailedPrecondition(errors)
+    if error := _describe_refusal(find_hidden_data(view, transaction)):
+        raise FailedPrecondition(error)
 
 
 def judge_rename(view: View, old: api.Service, spec: api.ServiceSpec) -> str:
     """Return an error if a renamed service would lack the data of its anonymous volumes, or ""."""
     found = _find_data(view, api.ServiceRevision(service_id=old.id, spec=spec), old.name)
     unnamed = (data for data in found if data.record.service_id)
-    return _join_errors(one for data in unnamed for one in data.judge_change())
+    return _describe_refusal(one for data in unnamed for one in data.judge_change())
 
 
-def _join_errors(found: Iterable[HiddenData]) -> str:
-    errors = (one.text for one in found if one.is_refused)
-    return "\n".join(dict.fromkeys(islice(errors, _SHOWN_MAX)))
+def _describe_refusal(found: Iterable[HiddenData]) -> str:
+    """Return the first error and the other volumes' names, because an error is one short line."""
+    refused = list(islice((one for one in found if one.is_refused), _SHOWN_MAX))
+    if not refused:
+        return ""
+    _, *others = dict.fromkeys(one.alias for one in refused)
+    return refused[0].text + (f" The same holds for {', '.join(others)}." if others else "")
 
 
 def find_hidden_data(view: View, transaction: api.Transaction) -> Iterator[HiddenData]:
@@ -273,7 +278,8 @@ class _Data:
         return HiddenData(
             f"At {path}, service {service} has the {describe_data(view, name)}, and would find "
             f"{found}. {remedy} To start without this data, run "
-            f"`swarmctl volume abandon --service {service} {alias}` first."
+            f"`swarmctl volume abandon --service {service} {alias}` first.",
+            alias,
         )
 
 

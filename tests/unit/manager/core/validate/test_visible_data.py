@@ -46,7 +46,9 @@ def test_hiding_data_is_refused_until_it_is_given_up(before, after) -> None:
     cluster = running(*before.split())
     with pytest.raises(InvalidRequest, match="none of its data") as refusal:
         cluster.deploy(db(*after.split()))
-    for name in re.findall(r"abandon --service g_db (\S+)`", refusal.value.message):
+    for name in re.findall(
+        r"(?:abandon --service g_db|holds for) (\S+)[`.]", refusal.value.message
+    ):
         task = cluster.task()
         cluster.choose(name, service="g_db")
         assert cluster.task() == task
@@ -195,7 +197,7 @@ def test_rename_must_not_lose_an_anonymous_volume(mount, prune) -> None:
     cluster, renamed = running(), db(*mount.split(), name="g_pg")
     cluster.down()
     cluster.deploy(db())
-    with pytest.raises(InvalidRequest, match=r"(?s)renamed to g_pg.*--from g_db:/d"):
+    with pytest.raises(InvalidRequest, match=r"renamed to g_pg.*--from g_db:/d"):
         cluster.deploy(renamed, prune=prune)
     cluster.choose("g_db:/d", service="g_db")
     cluster.deploy(renamed, prune=prune)
