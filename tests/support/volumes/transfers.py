@@ -84,4 +84,4 @@ def check_logs(lab: Lab) -> None:
 def check_no_node_went_down(lab: Lab) -> None:
     """Fail if heartbeats were ever so late that the leader has given a node up."""
     states = re.findall(r"\) is now (ready|down)", "".join(n.read_log() for n in lab.managers))
-    assert set(states) == {"ready"}
+    assert set(states) == {"ready"}, "".join(f"{n.name}:\n{n.read_log()}" for n in lab.nodes)

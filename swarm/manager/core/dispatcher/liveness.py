@@ -29,8 +29,8 @@ PERIODS = 4.5
 # If most nodes go silent together, the leader's own network is probably at fault. Wait this many
 # extra heartbeat periods before marking them down.
 MASS_DOWN_PERIODS = 2
-# The timeout of a node that has announced a restart. An upgraded swarmd needs a few seconds to
-# start on an idle machine, and several times as long on a busy one.
+# The timeout of a node that has just joined, or has announced a restart. Its agent needs a few
+# seconds to start on an idle machine, and several times as long on a busy one.
 RESTART_GRACE_S = 30.0
 # If a session ends sooner, its agent had given up on a busy manager and now pauses for long.
 _SESSION_MIN_S = 2.0
@@ -105,6 +105,11 @@ class _Watched:
     @property
     def restarting(self) -> bool:
         return self.observed == api.NODE_STATE_RESTARTING
+
+    @property
+    def starting(self) -> bool:
+        """True if the node restarts, or has joined and not sent a heartbeat yet."""
+        return self.restarting or self.stored == self.observed == api.NODE_STATE_UNKNOWN
 
 
 class Liveness:
@@ -249,7 +254,7 @@ class Liveness:
 
     def _queue_deadline(self, node_id: str, node: _Watched, now: float) -> None:
         at = self._deadline_of(node)
-        if node.restarting:
+        if node.starting:
             # Check early, because the usual timeout applies again as soon as the node returns.
             at = min(at, now + self.timeout)
         if at < node.queued_for:
@@ -268,7 +273,7 @@ class Liveness:
         self._set_state(node_id, watched, watched.observed, watched.message)
 
     def _deadline_of(self, node: _Watched) -> float:
-        if node.restarting:
+        if node.starting:
             deadline = node.last_seen - node.shift + max(self.timeout, RESTART_GRACE_S)
         else:
             after_session = node.disconnected_at + self._configured_period * PERIODS
