@@ -176,17 +176,14 @@ swarmctl network rm front
 # Remove all networks that no service uses, without asking
 swarmctl network prune --force
 
-# Create a volume. It is placed on the node whose task first mounts it
-swarmctl volume create --label team=shop uploads
-swarmctl volume create --from n1:/srv/uploads shop_uploads
+# Create a volume with a copy of another one. Without --from, it starts empty
+swarmctl volume create --from db_data db_copy
 # List the volumes, and the nodes that have them
 swarmctl volume ls
 # Show in which folder a volume keeps its data
 swarmctl volume inspect db_data
 # Let a service start without its data if the node with the volume is lost
 swarmctl volume abandon --force db_data
-# Allow the next change of db to replace this volume with an empty one
-swarmctl volume abandon --service db db_data
 # Use the data on node n1 if several nodes have a volume of this name
 swarmctl volume choose --node n1 db_data
 # Delete a volume and its data, without asking
