@@ -212,7 +212,7 @@ def test_no_way_out_on_any_path(cluster: Cluster, deployer: User) -> None:
     cluster.do("network", "create", "shop_net")
     cluster.do("network", "create", "bank_net")
     bind = "type=bind,src=/,dst=/host"
-    cluster.do("service", "update", "-d", "--mount-add", bind, "shop_web")
+    cluster.do("service", "update", "-d", "--mount-add", f"{bind},readonly", "shop_web")
     cluster.do("service", "update", "-d", "--mount-rm", "/host", "shop_web")
     (deployer.home / "bad.yml").write_text((SHOP % 1).replace("files:/data", "/:/host"))
     message = "User ci may not mount the node's folder / in service shop_web. Use a volume, or ask"
@@ -236,7 +236,7 @@ def test_no_way_out_on_any_path(cluster: Cluster, deployer: User) -> None:
             assert words in str(raised.value)
         assert list_versions(admin) == rows
         until(lambda: count_refusals(cluster) == before + len(lines) + 3 + len(ways))
-    deployer.run("stack rm shop")
+    deployer.run("compose -p shop down -v")
 
 
 def fill_request(request: Message, text: str, depth: int = 0) -> Message:
