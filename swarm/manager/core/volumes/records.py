@@ -225,8 +225,9 @@ def _record_mount(
     must_exist = old is not None and old.created and holds_data(old) and not old.abandoned
     task.volumes.add(name=name, writable=written_at is not None, must_exist=must_exist)
     is_unrecorded = old is None and is_reported(node, name)
-    if not task.slot and (old.abandoned if old else is_unrecorded and written_at is None):
-        return
+    is_abandoned = old is not None and old.abandoned
+    if not task.slot and (is_abandoned or (is_unrecorded and written_at is None)):
+        return  # A global task neither revives a volume, nor claims one by reading it.
     record = reopen_record(old, name, node)
     if task.slot:
         record.adopted |= is_unrecorded or record.is_unclaimed
