@@ -17,10 +17,11 @@ from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import by_writing_service
-from swarm.manager.core.volumes import anonymous, records
+from swarm.manager.core.volumes import anonymous, departures, records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import is_withheld
 from swarm.model.volumes import (
     belongs_at,
     clean_path,
@@ -45,6 +46,23 @@ def check_transaction(view: View, transaction: api.Transaction) -> None:
     """Raise InvalidRequest if a service would find no data, or older data, at a path."""
     if error := _describe_refusal(find_hidden_data(view, transaction)):
         raise FailedPrecondition(error)
+    spec_by_id = {row.service_id: row.spec for row in new_revisions(transaction)}
+    for service in (change.replace.service for change in transaction.changes):
+        if service.stable_revision and service.id in spec_by_id:
+            _check_added_replicas(view, service, spec_by_id[service.id])
+
+
+def _check_added_replicas(view: View, service: api.Service, spec: api.ServiceSpec) -> None:
+    """Refuse replicas that would fill a volume which a waiting update then takes from them."""
+    count, stable = spec.replicated.replicas, view.spec(service.id, service.stable_revision)
+    grows = count > view.current_spec(service.id).replicated.replicas
+    if stable and grows and is_withheld(service, count):
+        for path, _ in departures.list_switches(view, stable, spec):
+            raise FailedPrecondition(
+                f"New replicas of {service.name} would start with the old mount at {path}, and "
+                "lose sight of their data when the update continues. Change the number of "
+                "replicas before or after this update."
+            )
 
 
 def judge_rename(view: View, old: api.Service, spec: api.ServiceSpec) -> str:

@@ -5,6 +5,8 @@ Its newest writes are then in the other volume, so only a user may send it back 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from swarm import api
 from swarm.manager.core.store import Draft, View
 from swarm.manager.core.store.kinds import by_writing_service
@@ -39,14 +41,20 @@ def record_departures(draft: Draft, task: api.Task) -> None:
 
 def find_switched_path(view: View, service: api.Service, older: api.ServiceSpec) -> str:
     """Return a path at which a replica has left a volume, and `older` mounts something else."""
-    now, before = _source_by_path(view.current_spec(service.id)), _source_by_path(older)
-    for record in view.find(api.VolumeRecord, by_writing_service, service.name):
+    switches = list_switches(view, older, view.current_spec(service.id))
+    return next((path for path, writer in switches if writer.has_left), "")
+
+
+def list_switches(
+    view: View, older: api.ServiceSpec, newer: api.ServiceSpec
+) -> Iterator[tuple[str, api.VolumeWriter]]:
+    """Yield each path with data at which the specs mount different things, and its writer."""
+    name, now, before = newer.annotations.name, _source_by_path(newer), _source_by_path(older)
+    for record in view.find(api.VolumeRecord, by_writing_service, name):
         for writer in record.writers:
             path = _path_of(record, writer)
-            is_back = writer.service_name == service.name and now.get(path) != before.get(path)
-            if is_back and writer.has_left:
-                return path
-    return ""
+            if writer.service_name == name and now.get(path) != before.get(path):
+                yield path, writer
 
 
 def _path_of(record: api.VolumeRecord, writer: api.VolumeWriter) -> str:

@@ -140,6 +140,28 @@ def test_recreated_service_is_warned_once_of_other_data() -> None:
     assert cluster.deploy(db("other:/d")) == ""
 
 
+def test_no_replica_is_added_while_a_new_mount_waits() -> None:
+    cluster = running(replicas=2)
+    two, three = (db("data{{.Task.Slot}}:/d", replicas=count) for count in (2, 3))
+    for spec, name in ((two, "g_db:/d"), (three, "g_db.2:/d")):
+        spec.annotations.labels[CANARY.label] = "1"
+        cluster.choose(name, service="g_db")
+    with pytest.raises(InvalidRequest, match="old mount at /d"):
+        cluster.deploy(three)
+    cluster.deploy(two)
+    with pytest.raises(InvalidRequest, match="old mount at /d"):
+        cluster.deploy(three)
+
+
+def test_stopped_service_starts_only_on_its_new_mount() -> None:
+    cluster, spec = running(), db("data:/d", replicas=2)
+    spec.annotations.labels[CANARY.label] = "1"
+    cluster.deploy(db(replicas=0))
+    cluster.choose("g_db:/d", service="g_db")
+    cluster.deploy(spec)
+    assert [task.revision for task in cluster.running(cluster.task().service_id)] == [3, 3]
+
+
 def test_failed_canary_stays_with_its_new_volume() -> None:
     cluster, spec = running("data:/d", replicas=2), db(replicas=2)
     spec.annotations.labels[CANARY.label] = "1"
