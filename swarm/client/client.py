@@ -20,6 +20,7 @@ from swarm.client.contexts import choose_name, find_managers, save_root
 from swarm.client.endpoints import Endpoint
 from swarm.client.errors import SwarmError
 from swarm.model.acting import claimed_name
+from swarm.model.limits import REPOSITORY_WORK_S_MAX
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
@@ -32,8 +33,6 @@ _LEAVE_TIMEOUT_S = 24 * 3600.0
 _RESTORE_TIMEOUT_S = 24 * 3600.0
 _LOAD_TIMEOUT_S = 3600.0
 _SEND_TIMEOUT_S = 60.0
-# A manager waits this long for a backup target to answer.
-_REPOSITORY_WORK_S = 60.0
 # A new node is ready once its agent has started a test container, which takes about a second.
 _READY_TIMEOUT_S = 20.0
 _READY_POLL_S = 0.05
@@ -482,7 +481,7 @@ class Volumes(_Calls):
 
     def list_backups(self, request: api.ListBackupsRequest) -> api.ListBackupsResponse:
         return self._connection.call(
-            lambda s: s.control.ListBackups, request, work_s=_REPOSITORY_WORK_S
+            lambda s: s.control.ListBackups, request, work_s=REPOSITORY_WORK_S_MAX
         )
 
 
@@ -490,7 +489,7 @@ class BackupTargets(_Calls):
     def create(self, request: api.CreateBackupTargetRequest) -> api.BackupTarget:
         """Add a target. Raise SwarmError if it can't be reached, or has another password."""
         return self._connection.call(
-            lambda s: s.control.CreateBackupTarget, request, work_s=_REPOSITORY_WORK_S
+            lambda s: s.control.CreateBackupTarget, request, work_s=REPOSITORY_WORK_S_MAX
         ).backup_target
 
     def list(self, *, deadline_s: float | None = None) -> Sequence[api.BackupTarget]:
@@ -498,10 +497,27 @@ class BackupTargets(_Calls):
         answer = self._connection.call(lambda s: s.control.ListBackupTargets, request, deadline_s)
         return answer.backup_targets
 
-    def remove(self, reference: str) -> None:
-        """Forget a target. The backups in it stay."""
+    def update(self, request: api.UpdateBackupTargetRequest) -> api.UpdateBackupTargetResponse:
+        """Change a target. Raise SwarmError if new keys don't open it."""
+        return self._connection.call(
+            lambda s: s.control.UpdateBackupTarget, request, work_s=REPOSITORY_WORK_S_MAX
+        )
+
+    def remove(self, reference: str) -> Sequence[str]:
+        """Forget a target, and return warnings. The backups in it stay."""
         request = api.RemoveBackupTargetRequest(reference=reference)
-        self._connection.call(lambda s: s.control.RemoveBackupTarget, request)
+        return self._connection.call(lambda s: s.control.RemoveBackupTarget, request).warnings
+
+    def prune(self, request: api.PruneBackupsRequest) -> Sequence[api.VolumeBackup]:
+        """Delete the backups of ended series, and return them."""
+        return self._connection.call(
+            lambda s: s.control.PruneBackups, request, work_s=REPOSITORY_WORK_S_MAX
+        ).backups
+
+    def list_coverage(self) -> Sequence[api.Coverage]:
+        """Return whether each volume, each folder and the cluster's state has a recent backup."""
+        request = api.ListCoverageRequest()
+        return self._connection.call(lambda s: s.control.ListCoverage, request).coverage
 
 
 class Transfers(_Calls):
@@ -509,9 +525,15 @@ class Transfers(_Calls):
 
     def create(self, request: api.CreateTransferRequest) -> api.TransferView:
         """Start a transfer, without waiting for it."""
-        work_s = _REPOSITORY_WORK_S if request.kind == api.TRANSFER_KIND_RESTORE else 0.0
-        answer = self._connection.call(lambda s: s.control.CreateTransfer, request, work_s=work_s)
-        return answer.transfer
+        return self._request(request).transfer
+
+    def create_set(self, request: api.CreateTransferRequest) -> Sequence[api.TransferView]:
+        """Start the backup or restore of a stack, and return one transfer for each part."""
+        return self._request(request).parts
+
+    def _request(self, request: api.CreateTransferRequest) -> api.CreateTransferResponse:
+        work_s = REPOSITORY_WORK_S_MAX if request.kind == api.TRANSFER_KIND_RESTORE else 0.0
+        return self._connection.call(lambda s: s.control.CreateTransfer, request, work_s=work_s)
 
     def list(
         self, ids: Iterable[str] = (), *, with_progress: bool = False

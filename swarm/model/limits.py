@@ -277,6 +277,11 @@ IMAGE_NAMES_MAX = 1_000
 CONTAINER_START_S_MAX = 60
 # swarm.snapshot.before may write a large dump, but must not block the later backups forever.
 SNAPSHOT_COMMAND_S_MAX = 3600
+# An agent gives up on a silent backup target within a minute. But restic may need this long on a
+# busy machine, or to delete backups.
+REPOSITORY_WORK_S_MAX = 3600.0
+# All parts of a stack's backup or restore change in one transaction.
+SET_PARTS_MAX = 100
 # Only the newest backups of a repository are listed, so that the list fits into one message.
 LISTED_BACKUPS_MAX = 5_000
 # The output of ps(1) includes command lines, and a container can have gigabytes of them.

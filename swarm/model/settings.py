@@ -113,7 +113,7 @@ def _parse_names(text: str) -> frozenset[str]:
 
 def _parse_target_name(text: str) -> str:
     if not _TARGET_NAME.fullmatch(text):
-        raise ValueError("it must be the name of a backup target")
+        raise ValueError("it must be the name of a backup target, or none")
     return text
 
 
@@ -169,8 +169,11 @@ AUTOSCALE_MAX = Setting("swarm.autoscale.max", "", _parse_replicas, "10", ("repl
 AUTOSCALE_DOWN_AFTER = Setting(
     "swarm.autoscale.down-after", "5m", _parse_window_ns, modes=("replicated",)
 )
-# The target to which the service's local volumes are backed up. This label turns backups on.
+# The target that gets the service's local volumes in place of the default target, or NO_BACKUP.
 BACKUP = Setting("swarm.backup", "", _parse_target_name, "offsite")
+NO_BACKUP = "none"
+# The bind-mounted folders that are backed up with the service's volumes.
+BACKUP_FOLDERS = Setting("swarm.backup.folders", "", _parse_names, "/srv/photos")
 # The times are in UTC.
 BACKUP_SCHEDULE = Setting("swarm.backup.schedule", "@daily", parse_expression)
 BACKUP_KEEP = Setting("swarm.backup.keep", "last=5,daily=7,weekly=4,monthly=6", _parse_keep)
@@ -197,6 +200,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     AUTOSCALE_MAX,
     AUTOSCALE_DOWN_AFTER,
     BACKUP,
+    BACKUP_FOLDERS,
     BACKUP_SCHEDULE,
     BACKUP_KEEP,
     SNAPSHOT_MAX_PAUSE,

@@ -11,6 +11,9 @@ from swarm.model.volumes import short_volume_name
 NODE_SCHEME = "node:"
 # `backup-target add` creates this repository, to prove that the target and its password work.
 PROBE_REPOSITORY = "_target"
+# This repository has the cluster's state and images. No service or volume can have this name.
+STATE_REPOSITORY = "_cluster"
+_KEPT_ID_LENGTH = 12
 
 
 def kind_name(transfer: api.Transfer) -> str:
@@ -76,6 +79,18 @@ def used_node_ids(transfer: api.Transfer) -> list[str]:
 def held_node_ids(transfer: api.Transfer) -> list[str]:
     """Return the nodes on which no task may use the transfer's volumes now."""
     return used_node_ids(transfer) if transfer.phase >= api.TRANSFER_PHASE_STOPPING else []
+
+
+def kept_id_of(transfer_id: str, node_id: str) -> str:
+    """Return the id of the folder in which a node keeps the data that a transfer has replaced."""
+    import hashlib  # This loads OpenSSL, which most commands don't need.
+
+    return hashlib.sha256(f"{transfer_id} {node_id}".encode()).hexdigest()[:_KEPT_ID_LENGTH]
+
+
+def gate_report_id(step_id: str) -> str:
+    """Return the id under which a node reports the stage that a running step waits for."""
+    return f"{step_id}.gate"
 
 
 def find_result(node: api.Node | None, step_id: str) -> api.StepResult | None:

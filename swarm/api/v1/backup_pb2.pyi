@@ -79,17 +79,32 @@ class BackupTarget(_message.Message):
     LOCATION_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
+    IS_DEFAULT_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
+    STATE_BACKUP_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     location: _builtins.str
     """"s3:" and a URL as restic takes it, or "node:" and a hostname."""
     node_id: _builtins.str
     """The node of a "node:" location. It stores the repositories in a folder with the target's name."""
+    is_default: _builtins.bool
+    """The default target gets the cluster's state, and all volumes that no label sends elsewhere. The
+    field is unset in a target of 0.2.0 until a user has decided.
+    """
+    schedule: _builtins.str
+    """These replace the defaults of the labels swarm.backup.schedule and swarm.backup.keep, if set."""
+    keep: _builtins.str
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
     def secrets(self) -> Global___TargetSecrets:
         """They are hidden from users."""
+
+    @_builtins.property
+    def state_backup(self) -> Global___BackupStatus:
+        """The backups of the cluster's own state."""
 
     def __init__(
         self,
@@ -100,12 +115,18 @@ class BackupTarget(_message.Message):
         location: _builtins.str = ...,
         node_id: _builtins.str = ...,
         secrets: Global___TargetSecrets | None = ...,
+        is_default: _builtins.bool | None = ...,
+        schedule: _builtins.str = ...,
+        keep: _builtins.str = ...,
+        state_backup: Global___BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "secrets", b"secrets"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "is_default", b"is_default", "meta", b"meta", "secrets", b"secrets", "state_backup", b"state_backup"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "location", b"location", "meta", b"meta", "name", b"name", "node_id", b"node_id", "secrets", b"secrets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "id", b"id", "is_default", b"is_default", "keep", b"keep", "location", b"location", "meta", b"meta", "name", b"name", "node_id", b"node_id", "schedule", b"schedule", "secrets", b"secrets", "state_backup", b"state_backup"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__is_default: _TypeAlias = _typing.Literal["is_default"]  # noqa: Y015
+    _WhichOneofArgType__is_default: _TypeAlias = _typing.Literal["_is_default", b"_is_default"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_default) -> _WhichOneofReturnType__is_default | None: ...
 
 Global___BackupTarget: _TypeAlias = BackupTarget  # noqa: Y015
 
@@ -211,6 +232,8 @@ class VolumeBackup(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     SERIES_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    HAS_SERIES_ENDED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """restic's id, with 64 digits."""
     taken_at_ns: _builtins.int
@@ -220,8 +243,16 @@ class VolumeBackup(_message.Message):
     """See BackupStatus.series."""
     hostname: _builtins.str
     """The node that had the volumes."""
+    has_series_ended: _builtins.bool
+    """True if no volume continues the series, so that it never expires. It is set only in responses."""
     @_builtins.property
-    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Volumes' names, and the absolute paths of folders."""
+
+    @_builtins.property
+    def part(self) -> Global___BackupPart:
+        """Set if the backup is a part of a stack's backup."""
+
     def __init__(
         self,
         *,
@@ -231,14 +262,92 @@ class VolumeBackup(_message.Message):
         size_bytes: _builtins.int = ...,
         series: _builtins.str = ...,
         hostname: _builtins.str = ...,
+        part: Global___BackupPart | None = ...,
+        has_series_ended: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "id", b"id", "series", b"series", "size_bytes", b"size_bytes", "taken_at_ns", b"taken_at_ns", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_series_ended", b"has_series_ended", "hostname", b"hostname", "id", b"id", "part", b"part", "series", b"series", "size_bytes", b"size_bytes", "taken_at_ns", b"taken_at_ns", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VolumeBackup: _TypeAlias = VolumeBackup  # noqa: Y015
+
+@_typing.final
+class BackupPart(_message.Message):
+    """A stack's backup is a set of backups, with one part for each group of volumes (decision 82)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SET_ID_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    IS_TOGETHER_FIELD_NUMBER: _builtins.int
+    set_id: _builtins.str
+    number: _builtins.int
+    """The parts are numbered from 1 to `count`."""
+    count: _builtins.int
+    release: _builtins.int
+    """The number of the stack's release that ran, or 0."""
+    is_together: _builtins.bool
+    """True if the tasks were still paused when the leader had seen all parts paused."""
+    def __init__(
+        self,
+        *,
+        set_id: _builtins.str = ...,
+        number: _builtins.int = ...,
+        count: _builtins.int = ...,
+        release: _builtins.int = ...,
+        is_together: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "is_together", b"is_together", "number", b"number", "release", b"release", "set_id", b"set_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupPart: _TypeAlias = BackupPart  # noqa: Y015
+
+@_typing.final
+class StackBackup(_message.Message):
+    """The parts of one set, as the repositories have them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    TAKEN_AT_NS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    IS_WHOLE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    taken_at_ns: _builtins.int
+    size_bytes: _builtins.int
+    release: _builtins.int
+    is_whole: _builtins.bool
+    """True if all parts are there, and show the same instant."""
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names that users know."""
+
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        taken_at_ns: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        release: _builtins.int = ...,
+        is_whole: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "is_whole", b"is_whole", "release", b"release", "size_bytes", b"size_bytes", "taken_at_ns", b"taken_at_ns", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackBackup: _TypeAlias = StackBackup  # noqa: Y015
 
 @_typing.final
 class BackupStatus(_message.Message):
@@ -254,6 +363,13 @@ class BackupStatus(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
     CHECKED_AT_NS_FIELD_NUMBER: _builtins.int
+    TARGET_ID_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    FIRST_AT_NS_FIELD_NUMBER: _builtins.int
+    DAMAGE_FIELD_NUMBER: _builtins.int
+    IS_MISSING_FIELD_NUMBER: _builtins.int
+    WAS_PLANNED_FIELD_NUMBER: _builtins.int
+    WHOLE_SET_ID_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """Backups of the same data share a series, and expire only each other. So a new, empty database
     never expires the backups of a lost one.
@@ -265,9 +381,25 @@ class BackupStatus(_message.Message):
     """When the latest attempt ended, and why it failed. The error is empty if it has succeeded."""
     error: _builtins.str
     warning: _builtins.str
-    """Set if `last` was made, but old backups couldn't be expired or the repository's check failed."""
+    """Set if `last` was made, but something else went wrong, such as expiring old backups."""
     checked_at_ns: _builtins.int
     """When a part of the repository's data was last read and found sound."""
+    target_id: _builtins.str
+    """The id of the target of `last`. A later target of the same name may be another place."""
+    incarnation: _builtins.int
+    """The cluster's incarnation at `last`. A restored cluster continues no series."""
+    first_at_ns: _builtins.int
+    """The time of the first backup, or 0 once the volume was restored. Earlier backups are of other
+    data.
+    """
+    damage: _builtins.str
+    """Says why the repository is in doubt. It stays until a check of all its data has passed."""
+    is_missing: _builtins.bool
+    """True if the repository didn't have `last` at the latest attempt."""
+    was_planned: _builtins.bool
+    """True if a label or the default target asked for backups at the latest attempt."""
+    whole_set_id: _builtins.str
+    """The latest stack backup that was whole."""
     @_builtins.property
     def last(self) -> Global___VolumeBackup:
         """The latest backup that has succeeded."""
@@ -283,14 +415,126 @@ class BackupStatus(_message.Message):
         error: _builtins.str = ...,
         warning: _builtins.str = ...,
         checked_at_ns: _builtins.int = ...,
+        target_id: _builtins.str = ...,
+        incarnation: _builtins.int = ...,
+        first_at_ns: _builtins.int = ...,
+        damage: _builtins.str = ...,
+        is_missing: _builtins.bool = ...,
+        was_planned: _builtins.bool = ...,
+        whole_set_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last", b"last"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempted_at_ns", b"attempted_at_ns", "checked_at_ns", b"checked_at_ns", "error", b"error", "last", b"last", "repository", b"repository", "series", b"series", "target_name", b"target_name", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempted_at_ns", b"attempted_at_ns", "checked_at_ns", b"checked_at_ns", "damage", b"damage", "error", b"error", "first_at_ns", b"first_at_ns", "incarnation", b"incarnation", "is_missing", b"is_missing", "last", b"last", "repository", b"repository", "series", b"series", "target_id", b"target_id", "target_name", b"target_name", "warning", b"warning", "was_planned", b"was_planned", "whole_set_id", b"whole_set_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
+
+@_typing.final
+class Coverage(_message.Message):
+    """Says whether one volume, one folder or the cluster's state has a backup that can be restored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    ALIAS_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
+    PLANNED_TARGET_FIELD_NUMBER: _builtins.int
+    IS_EXCLUDED_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    LAST_TARGET_FIELD_NUMBER: _builtins.int
+    IS_RECENT_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    IS_WARNING_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """A volume's name or a folder's path. It is empty for the cluster's state."""
+    alias: _builtins.str
+    """The name that users know."""
+    node_id: _builtins.str
+    hostname: _builtins.str
+    service_name: _builtins.str
+    """A service that writes to the data, and its stack."""
+    stack: _builtins.str
+    planned_target: _builtins.str
+    """The target that gets the next backups. It is empty if none are planned."""
+    is_excluded: _builtins.bool
+    """True if the label swarm.backup=none leaves the data out."""
+    last_target: _builtins.str
+    is_recent: _builtins.bool
+    """True if `last` can be reached now, and is about as new as the schedule asks for."""
+    problem: _builtins.str
+    """Sentences that say what is wrong, and what to do. They are empty if nobody needs to act."""
+    is_warning: _builtins.bool
+    """True if the problem leaves the backups usable, or is only a matter of setting them up."""
+    @_builtins.property
+    def last(self) -> Global___VolumeBackup:
+        """The latest backup and its target. They are unset if there is none, or if it is gone."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        alias: _builtins.str = ...,
+        node_id: _builtins.str = ...,
+        hostname: _builtins.str = ...,
+        service_name: _builtins.str = ...,
+        stack: _builtins.str = ...,
+        planned_target: _builtins.str = ...,
+        is_excluded: _builtins.bool = ...,
+        last: Global___VolumeBackup | None = ...,
+        last_target: _builtins.str = ...,
+        is_recent: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+        is_warning: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last", b"last"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alias", b"alias", "hostname", b"hostname", "is_excluded", b"is_excluded", "is_recent", b"is_recent", "is_warning", b"is_warning", "last", b"last", "last_target", b"last_target", "name", b"name", "node_id", b"node_id", "planned_target", b"planned_target", "problem", b"problem", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Coverage: _TypeAlias = Coverage  # noqa: Y015
+
+@_typing.final
+class ListCoverageRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListCoverageRequest: _TypeAlias = ListCoverageRequest  # noqa: Y015
+
+@_typing.final
+class ListCoverageResponse(_message.Message):
+    """It has the data that services write to. A user who isn't an admin gets only that of their stacks."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COVERAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def coverage(self) -> _containers.RepeatedCompositeFieldContainer[Global___Coverage]: ...
+    def __init__(
+        self,
+        *,
+        coverage: _abc.Iterable[Global___Coverage] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["coverage", b"coverage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListCoverageResponse: _TypeAlias = ListCoverageResponse  # noqa: Y015
 
 @_typing.final
 class CreateBackupTargetRequest(_message.Message):
@@ -321,10 +565,17 @@ class CreateBackupTargetRequest(_message.Message):
     LOCATION_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
     ENVIRONMENT_FIELD_NUMBER: _builtins.int
+    IS_DEFAULT_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     location: _builtins.str
     password: _builtins.str
+    is_default: _builtins.bool
+    """If it is unset, the target becomes the default unless the cluster has one."""
+    schedule: _builtins.str
+    keep: _builtins.str
     @_builtins.property
     def environment(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -335,12 +586,17 @@ class CreateBackupTargetRequest(_message.Message):
         location: _builtins.str = ...,
         password: _builtins.str = ...,
         environment: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        is_default: _builtins.bool | None = ...,
+        schedule: _builtins.str = ...,
+        keep: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "is_default", b"is_default"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["environment", b"environment", "location", b"location", "name", b"name", "password", b"password", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "environment", b"environment", "is_default", b"is_default", "keep", b"keep", "location", b"location", "name", b"name", "password", b"password", "request_id", b"request_id", "schedule", b"schedule"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__is_default: _TypeAlias = _typing.Literal["is_default"]  # noqa: Y015
+    _WhichOneofArgType__is_default: _TypeAlias = _typing.Literal["_is_default", b"_is_default"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_default) -> _WhichOneofReturnType__is_default | None: ...
 
 Global___CreateBackupTargetRequest: _TypeAlias = CreateBackupTargetRequest  # noqa: Y015
 
@@ -363,6 +619,91 @@ class CreateBackupTargetResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CreateBackupTargetResponse: _TypeAlias = CreateBackupTargetResponse  # noqa: Y015
+
+@_typing.final
+class UpdateBackupTargetRequest(_message.Message):
+    """Fields that are unset or empty stay as they are."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class EnvironmentEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    ENVIRONMENT_FIELD_NUMBER: _builtins.int
+    IS_DEFAULT_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    reference: _builtins.str
+    is_default: _builtins.bool
+    schedule: _builtins.str
+    keep: _builtins.str
+    @_builtins.property
+    def environment(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """These keys replace all old ones, if they open the target."""
+
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        reference: _builtins.str = ...,
+        environment: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        is_default: _builtins.bool | None = ...,
+        schedule: _builtins.str = ...,
+        keep: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "is_default", b"is_default"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "environment", b"environment", "is_default", b"is_default", "keep", b"keep", "reference", b"reference", "request_id", b"request_id", "schedule", b"schedule"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__is_default: _TypeAlias = _typing.Literal["is_default"]  # noqa: Y015
+    _WhichOneofArgType__is_default: _TypeAlias = _typing.Literal["_is_default", b"_is_default"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_default) -> _WhichOneofReturnType__is_default | None: ...
+
+Global___UpdateBackupTargetRequest: _TypeAlias = UpdateBackupTargetRequest  # noqa: Y015
+
+@_typing.final
+class UpdateBackupTargetResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUP_TARGET_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def backup_target(self) -> Global___BackupTarget: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        backup_target: Global___BackupTarget | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateBackupTargetResponse: _TypeAlias = UpdateBackupTargetResponse  # noqa: Y015
 
 @_typing.final
 class ListBackupTargetsRequest(_message.Message):
@@ -426,15 +767,19 @@ class RemoveBackupTargetResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     BACKUP_TARGET_ID_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     backup_target_id: _builtins.str
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         backup_target_id: _builtins.str = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target_id", b"backup_target_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target_id", b"backup_target_id", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -447,6 +792,7 @@ class ListBackupsRequest(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     """A volume's name, or the first digits of an anonymous one. If it is empty, all backups of the
     repository are listed.
@@ -455,16 +801,19 @@ class ListBackupsRequest(_message.Message):
     """Needed if several nodes have a volume of that name."""
     origin: _builtins.str
     """"TARGET/REPOSITORY" or "TARGET". By default it is where the volume is backed up to."""
+    stack: _builtins.str
+    """If set, the stack's backups are listed instead. `origin` may then name a target."""
     def __init__(
         self,
         *,
         volume: _builtins.str = ...,
         node: _builtins.str = ...,
         origin: _builtins.str = ...,
+        stack: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "origin", b"origin", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "origin", b"origin", "stack", b"stack", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -476,10 +825,15 @@ class ListBackupsResponse(_message.Message):
 
     BACKUPS_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    STACK_BACKUPS_FIELD_NUMBER: _builtins.int
     origin: _builtins.str
     """"TARGET/REPOSITORY"."""
     @_builtins.property
     def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeBackup]:
+        """Oldest first."""
+
+    @_builtins.property
+    def stack_backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackBackup]:
         """Oldest first."""
 
     def __init__(
@@ -487,11 +841,66 @@ class ListBackupsResponse(_message.Message):
         *,
         backups: _abc.Iterable[Global___VolumeBackup] | None = ...,
         origin: _builtins.str = ...,
+        stack_backups: _abc.Iterable[Global___StackBackup] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "origin", b"origin"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "origin", b"origin", "stack_backups", b"stack_backups"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListBackupsResponse: _TypeAlias = ListBackupsResponse  # noqa: Y015
+
+@_typing.final
+class PruneBackupsRequest(_message.Message):
+    """Delete the backups of ended series."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    SERIES_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    origin: _builtins.str
+    """"TARGET/REPOSITORY"."""
+    dry_run: _builtins.bool
+    """If set, nothing is deleted."""
+    @_builtins.property
+    def series(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The first digits of each series. Without any, all ended series are meant."""
+
+    def __init__(
+        self,
+        *,
+        origin: _builtins.str = ...,
+        series: _abc.Iterable[_builtins.str] | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "origin", b"origin", "series", b"series"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PruneBackupsRequest: _TypeAlias = PruneBackupsRequest  # noqa: Y015
+
+@_typing.final
+class PruneBackupsResponse(_message.Message):
+    """Oldest first."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeBackup]: ...
+    def __init__(
+        self,
+        *,
+        backups: _abc.Iterable[Global___VolumeBackup] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PruneBackupsResponse: _TypeAlias = PruneBackupsResponse  # noqa: Y015

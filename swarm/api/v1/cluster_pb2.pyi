@@ -210,6 +210,7 @@ class Cluster(_message.Message):
     REGISTRY_FIELD_NUMBER: _builtins.int
     FORMER_ROOTS_FIELD_NUMBER: _builtins.int
     STOLEN_NODES_FIELD_NUMBER: _builtins.int
+    IS_REHEARSAL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     root_certificate_pem: _builtins.bytes
     """The newest root, which issues all certificates."""
@@ -217,6 +218,8 @@ class Cluster(_message.Message):
     """Increased by force-new-cluster and restore. Agents reject assignments from older incarnations."""
     feature_level: _builtins.int
     """The log may contain operations up to this feature level."""
+    is_rehearsal: _builtins.bool
+    """Set by `cluster restore --rehearse`. Such a cluster leaves the living one alone (decision 83)."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -247,10 +250,11 @@ class Cluster(_message.Message):
         registry: _registry_pb2.RegistrySettings | None = ...,
         former_roots: _abc.Iterable[Global___FormerRoot] | None = ...,
         stolen_nodes: _abc.Iterable[Global___StolenNode] | None = ...,
+        is_rehearsal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "registry", b"registry", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "is_rehearsal", b"is_rehearsal", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -447,6 +447,21 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsResponse.FromString,
                 _registered_method=True)
+        self.UpdateBackupTarget = channel.unary_unary(
+                '/swarm.api.v1.Control/UpdateBackupTarget',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.UpdateBackupTargetRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.UpdateBackupTargetResponse.FromString,
+                _registered_method=True)
+        self.ListCoverage = channel.unary_unary(
+                '/swarm.api.v1.Control/ListCoverage',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListCoverageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListCoverageResponse.FromString,
+                _registered_method=True)
+        self.PruneBackups = channel.unary_unary(
+                '/swarm.api.v1.Control/PruneBackups',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.PruneBackupsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.PruneBackupsResponse.FromString,
+                _registered_method=True)
         self.RemoveBackupTarget = channel.unary_unary(
                 '/swarm.api.v1.Control/RemoveBackupTarget',
                 request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.RemoveBackupTargetRequest.SerializeToString,
@@ -1063,6 +1078,24 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UpdateBackupTarget(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListCoverage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PruneBackups(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveBackupTarget(self, request, context):
         """No backup is deleted.
         """
@@ -1618,6 +1651,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ListBackupTargets,
                     request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsResponse.SerializeToString,
+            ),
+            'UpdateBackupTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateBackupTarget,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.UpdateBackupTargetRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.UpdateBackupTargetResponse.SerializeToString,
+            ),
+            'ListCoverage': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListCoverage,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListCoverageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListCoverageResponse.SerializeToString,
+            ),
+            'PruneBackups': grpc.unary_unary_rpc_method_handler(
+                    servicer.PruneBackups,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.PruneBackupsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.PruneBackupsResponse.SerializeToString,
             ),
             'RemoveBackupTarget': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveBackupTarget,
@@ -3900,6 +3948,87 @@ class Control:
             '/swarm.api.v1.Control/ListBackupTargets',
             swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/UpdateBackupTarget',
+            swarm_dot_api_dot_v1_dot_backup__pb2.UpdateBackupTargetRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.UpdateBackupTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListCoverage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListCoverage',
+            swarm_dot_api_dot_v1_dot_backup__pb2.ListCoverageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.ListCoverageResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PruneBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/PruneBackups',
+            swarm_dot_api_dot_v1_dot_backup__pb2.PruneBackupsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.PruneBackupsResponse.FromString,
             options,
             channel_credentials,
             insecure,

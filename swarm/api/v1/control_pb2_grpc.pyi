@@ -138,6 +138,9 @@ class ControlStub:
     CreateBackupTarget: _grpc.UnaryUnaryMultiCallable[_backup_pb2.CreateBackupTargetRequest, _backup_pb2.CreateBackupTargetResponse]
     """The target is stored only if a manager can reach it, and the password fits what it holds."""
     ListBackupTargets: _grpc.UnaryUnaryMultiCallable[_backup_pb2.ListBackupTargetsRequest, _backup_pb2.ListBackupTargetsResponse]
+    UpdateBackupTarget: _grpc.UnaryUnaryMultiCallable[_backup_pb2.UpdateBackupTargetRequest, _backup_pb2.UpdateBackupTargetResponse]
+    ListCoverage: _grpc.UnaryUnaryMultiCallable[_backup_pb2.ListCoverageRequest, _backup_pb2.ListCoverageResponse]
+    PruneBackups: _grpc.UnaryUnaryMultiCallable[_backup_pb2.PruneBackupsRequest, _backup_pb2.PruneBackupsResponse]
     RemoveBackupTarget: _grpc.UnaryUnaryMultiCallable[_backup_pb2.RemoveBackupTargetRequest, _backup_pb2.RemoveBackupTargetResponse]
     """No backup is deleted."""
     ListBackups: _grpc.UnaryUnaryMultiCallable[_backup_pb2.ListBackupsRequest, _backup_pb2.ListBackupsResponse]
@@ -267,6 +270,9 @@ class ControlAsyncStub(ControlStub):
     CreateBackupTarget: _aio.UnaryUnaryMultiCallable[_backup_pb2.CreateBackupTargetRequest, _backup_pb2.CreateBackupTargetResponse]  # type: ignore[assignment]
     """The target is stored only if a manager can reach it, and the password fits what it holds."""
     ListBackupTargets: _aio.UnaryUnaryMultiCallable[_backup_pb2.ListBackupTargetsRequest, _backup_pb2.ListBackupTargetsResponse]  # type: ignore[assignment]
+    UpdateBackupTarget: _aio.UnaryUnaryMultiCallable[_backup_pb2.UpdateBackupTargetRequest, _backup_pb2.UpdateBackupTargetResponse]  # type: ignore[assignment]
+    ListCoverage: _aio.UnaryUnaryMultiCallable[_backup_pb2.ListCoverageRequest, _backup_pb2.ListCoverageResponse]  # type: ignore[assignment]
+    PruneBackups: _aio.UnaryUnaryMultiCallable[_backup_pb2.PruneBackupsRequest, _backup_pb2.PruneBackupsResponse]  # type: ignore[assignment]
     RemoveBackupTarget: _aio.UnaryUnaryMultiCallable[_backup_pb2.RemoveBackupTargetRequest, _backup_pb2.RemoveBackupTargetResponse]  # type: ignore[assignment]
     """No backup is deleted."""
     ListBackups: _aio.UnaryUnaryMultiCallable[_backup_pb2.ListBackupsRequest, _backup_pb2.ListBackupsResponse]  # type: ignore[assignment]
@@ -873,6 +879,27 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.ListBackupTargetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.ListBackupTargetsResponse, _abc.Awaitable[_backup_pb2.ListBackupTargetsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def UpdateBackupTarget(
+        self,
+        request: _backup_pb2.UpdateBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.UpdateBackupTargetResponse, _abc.Awaitable[_backup_pb2.UpdateBackupTargetResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListCoverage(
+        self,
+        request: _backup_pb2.ListCoverageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.ListCoverageResponse, _abc.Awaitable[_backup_pb2.ListCoverageResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def PruneBackups(
+        self,
+        request: _backup_pb2.PruneBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.PruneBackupsResponse, _abc.Awaitable[_backup_pb2.PruneBackupsResponse]]: ...
 
     @_abc_1.abstractmethod
     def RemoveBackupTarget(

@@ -31,9 +31,11 @@ class _DrillResultEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DrillResu
     DRILL_RESULT_GAP: _DrillResult.ValueType  # 2
     """A service is interrupted, and comes back by itself."""
     DRILL_RESULT_STAYS_DOWN: _DrillResult.ValueType  # 3
+    DRILL_RESULT_NEEDS_RESTORE: _DrillResult.ValueType  # 4
+    """A service waits until a user restores its recent backup. This is better than STAYS_DOWN."""
 
 class DrillResult(_DrillResult, metaclass=_DrillResultEnumTypeWrapper):
-    """The results are ordered from best to worst."""
+    """The results are ordered from best to worst, except for the last one."""
 
 DRILL_RESULT_SURVIVES: DrillResult.ValueType  # 0
 DRILL_RESULT_ACCEPTED: DrillResult.ValueType  # 1
@@ -41,6 +43,8 @@ DRILL_RESULT_ACCEPTED: DrillResult.ValueType  # 1
 DRILL_RESULT_GAP: DrillResult.ValueType  # 2
 """A service is interrupted, and comes back by itself."""
 DRILL_RESULT_STAYS_DOWN: DrillResult.ValueType  # 3
+DRILL_RESULT_NEEDS_RESTORE: DrillResult.ValueType  # 4
+"""A service waits until a user restores its recent backup. This is better than STAYS_DOWN."""
 Global___DrillResult: _TypeAlias = DrillResult  # noqa: Y015
 
 @_typing.final

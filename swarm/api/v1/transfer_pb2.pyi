@@ -34,6 +34,8 @@ class _TransferKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Transfer
     TRANSFER_KIND_MOVE: _TransferKind.ValueType  # 2
     TRANSFER_KIND_COPY: _TransferKind.ValueType  # 3
     """`volume create --from` copies a volume or folder into a new volume on the same node."""
+    TRANSFER_KIND_STATE_BACKUP: _TransferKind.ValueType  # 4
+    """A manager backs up the cluster's state and images. The only "volume" is named "_cluster"."""
 
 class TransferKind(_TransferKind, metaclass=_TransferKindEnumTypeWrapper): ...
 
@@ -42,7 +44,33 @@ TRANSFER_KIND_RESTORE: TransferKind.ValueType  # 1
 TRANSFER_KIND_MOVE: TransferKind.ValueType  # 2
 TRANSFER_KIND_COPY: TransferKind.ValueType  # 3
 """`volume create --from` copies a volume or folder into a new volume on the same node."""
+TRANSFER_KIND_STATE_BACKUP: TransferKind.ValueType  # 4
+"""A manager backs up the cluster's state and images. The only "volume" is named "_cluster"."""
 Global___TransferKind: _TypeAlias = TransferKind  # noqa: Y015
+
+class _BackupStage:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _BackupStageEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_BackupStage.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    BACKUP_STAGE_FIRST_PASS: _BackupStage.ValueType  # 0
+    """The nodes copy the volumes while the tasks run."""
+    BACKUP_STAGE_PAUSE: _BackupStage.ValueType  # 1
+    BACKUP_STAGE_RESUME: _BackupStage.ValueType  # 2
+    BACKUP_STAGE_UPLOAD: _BackupStage.ValueType  # 3
+    """The parts get to this stage in turns."""
+
+class BackupStage(_BackupStage, metaclass=_BackupStageEnumTypeWrapper):
+    """How far the parts of a stack's backup may go in the phase COPYING (decision 82)."""
+
+BACKUP_STAGE_FIRST_PASS: BackupStage.ValueType  # 0
+"""The nodes copy the volumes while the tasks run."""
+BACKUP_STAGE_PAUSE: BackupStage.ValueType  # 1
+BACKUP_STAGE_RESUME: BackupStage.ValueType  # 2
+BACKUP_STAGE_UPLOAD: BackupStage.ValueType  # 3
+"""The parts get to this stage in turns."""
+Global___BackupStage: _TypeAlias = BackupStage  # noqa: Y015
 
 class _TransferPhase:
     ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -92,6 +120,62 @@ TRANSFER_PHASE_DELETING: TransferPhase.ValueType  # 8
 TRANSFER_PHASE_DONE: TransferPhase.ValueType  # 9
 Global___TransferPhase: _TypeAlias = TransferPhase  # noqa: Y015
 
+class _RepositoryUse:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RepositoryUseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RepositoryUse.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    REPOSITORY_USE_ANY: _RepositoryUse.ValueType  # 0
+    """Managers of 0.2.0 send this. A missing repository is created, and `key` is added if need be."""
+    REPOSITORY_USE_BACKUP: _RepositoryUse.ValueType  # 1
+    """A missing repository is created. An existing one that `key` doesn't open is refused, because
+    it may be a copy of another service's repository.
+    """
+    REPOSITORY_USE_RESTORE: _RepositoryUse.ValueType  # 2
+    """Nothing is created, but `key` is added if need be."""
+    REPOSITORY_USE_REHEARSAL: _RepositoryUse.ValueType  # 3
+    """Nothing is written, not even a lock."""
+
+class RepositoryUse(_RepositoryUse, metaclass=_RepositoryUseEnumTypeWrapper): ...
+
+REPOSITORY_USE_ANY: RepositoryUse.ValueType  # 0
+"""Managers of 0.2.0 send this. A missing repository is created, and `key` is added if need be."""
+REPOSITORY_USE_BACKUP: RepositoryUse.ValueType  # 1
+"""A missing repository is created. An existing one that `key` doesn't open is refused, because
+it may be a copy of another service's repository.
+"""
+REPOSITORY_USE_RESTORE: RepositoryUse.ValueType  # 2
+"""Nothing is created, but `key` is added if need be."""
+REPOSITORY_USE_REHEARSAL: RepositoryUse.ValueType  # 3
+"""Nothing is written, not even a lock."""
+Global___RepositoryUse: _TypeAlias = RepositoryUse  # noqa: Y015
+
+@_typing.final
+class BackupGate(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STAGE_FIELD_NUMBER: _builtins.int
+    PAUSE_ID_FIELD_NUMBER: _builtins.int
+    stage: Global___BackupStage.ValueType
+    pause_id: _builtins.str
+    """The part's pause that the leader knew of when it let all parts resume. An agent that has
+    restarted makes another pause, which may be too late.
+    """
+    def __init__(
+        self,
+        *,
+        stage: Global___BackupStage.ValueType = ...,
+        pause_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pause_id", b"pause_id", "stage", b"stage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupGate: _TypeAlias = BackupGate  # noqa: Y015
+
 @_typing.final
 class Transfer(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -138,6 +222,11 @@ class Transfer(_message.Message):
     TARGET_NODE_ID_FIELD_NUMBER: _builtins.int
     STOPS_TASKS_FIELD_NUMBER: _builtins.int
     WRITER_IDS_FIELD_NUMBER: _builtins.int
+    SET_ID_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
+    GATE_FIELD_NUMBER: _builtins.int
+    DAMAGE_FIELD_NUMBER: _builtins.int
+    REVERT_REASON_FIELD_NUMBER: _builtins.int
     ALIASES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: Global___TransferKind.ValueType
@@ -169,6 +258,13 @@ class Transfer(_message.Message):
     """The node that stores the repository, if the target is a node."""
     stops_tasks: _builtins.bool
     """True from the phase STOPPING on, and after a transfer that got so far has ended."""
+    set_id: _builtins.str
+    """The transfers that back up or restore one stack share this id, and advance together."""
+    stack: _builtins.str
+    damage: _builtins.str
+    """Set if the repository didn't have the previous backup. See BackupStatus.damage."""
+    revert_reason: _builtins.str
+    """Set while a restore puts the old data back, because another part of its set has failed."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -188,6 +284,10 @@ class Transfer(_message.Message):
     @_builtins.property
     def writer_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services that write to the original of a copy. They are scaled to 0 if it succeeds."""
+
+    @_builtins.property
+    def gate(self) -> Global___BackupGate:
+        """Set in a backup that has a common pause with others."""
 
     @_builtins.property
     def aliases(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -218,11 +318,16 @@ class Transfer(_message.Message):
         target_node_id: _builtins.str = ...,
         stops_tasks: _builtins.bool = ...,
         writer_ids: _abc.Iterable[_builtins.str] | None = ...,
+        set_id: _builtins.str = ...,
+        stack: _builtins.str = ...,
+        gate: Global___BackupGate | None = ...,
+        damage: _builtins.str = ...,
+        revert_reason: _builtins.str = ...,
         aliases: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "gate", b"gate", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "ended_at_ns", b"ended_at_ns", "error", b"error", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "ended_at_ns", b"ended_at_ns", "error", b"error", "gate", b"gate", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "revert_reason", b"revert_reason", "set_id", b"set_id", "sources", b"sources", "stack", b"stack", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -230,13 +335,18 @@ Global___Transfer: _TypeAlias = Transfer  # noqa: Y015
 
 @_typing.final
 class PrepareRepositoryStep(_message.Message):
-    """Create the repository if it is missing, and add `key` to it if that doesn't open it yet."""
+    """Make sure that both the user's password and `key` open the repository."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     REPOSITORY_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
+    USE_FIELD_NUMBER: _builtins.int
+    LAST_BACKUP_ID_FIELD_NUMBER: _builtins.int
     key: _builtins.str
+    use: Global___RepositoryUse.ValueType
+    last_backup_id: _builtins.str
+    """If set, the result says whether the repository lacks this backup."""
     @_builtins.property
     def repository(self) -> _backup_pb2.Repository: ...
     def __init__(
@@ -244,10 +354,12 @@ class PrepareRepositoryStep(_message.Message):
         *,
         repository: _backup_pb2.Repository | None = ...,
         key: _builtins.str = ...,
+        use: Global___RepositoryUse.ValueType = ...,
+        last_backup_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "repository", b"repository"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "last_backup_id", b"last_backup_id", "repository", b"repository", "use", b"use"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -287,6 +399,10 @@ class BackUpStep(_message.Message):
     AFTER_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
     CHECK_FIELD_NUMBER: _builtins.int
+    CHECK_ALL_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    WHOLE_SET_ID_FIELD_NUMBER: _builtins.int
+    GATE_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     max_pause_ns: _builtins.int
     """With 0, the tasks aren't paused."""
@@ -298,6 +414,9 @@ class BackUpStep(_message.Message):
     task_id: _builtins.str
     check: _builtins.bool
     """If true, a part of the repository's data is read and verified afterwards."""
+    check_all: _builtins.bool
+    """If true, all of it is."""
+    whole_set_id: _builtins.str
     @_builtins.property
     def repository(self) -> _backup_pb2.Repository: ...
     @_builtins.property
@@ -305,6 +424,14 @@ class BackUpStep(_message.Message):
         """Maps each of restic's rules, such as "daily", to the number of backups that it keeps. Without
         rules, nothing expires.
         """
+
+    @_builtins.property
+    def part(self) -> _backup_pb2.BackupPart:
+        """The parts of stack backups expire only each other, and never the part of `whole_set_id`."""
+
+    @_builtins.property
+    def gate(self) -> Global___BackupGate:
+        """If set, the step waits for each stage. This field changes while the step runs."""
 
     def __init__(
         self,
@@ -317,14 +444,79 @@ class BackUpStep(_message.Message):
         after: _builtins.str = ...,
         task_id: _builtins.str = ...,
         check: _builtins.bool = ...,
+        check_all: _builtins.bool = ...,
+        part: _backup_pb2.BackupPart | None = ...,
+        whole_set_id: _builtins.str = ...,
+        gate: Global___BackupGate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["gate", b"gate", "part", b"part", "repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "check", b"check", "keep", b"keep", "max_pause_ns", b"max_pause_ns", "repository", b"repository", "series", b"series", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "check", b"check", "check_all", b"check_all", "gate", b"gate", "keep", b"keep", "max_pause_ns", b"max_pause_ns", "part", b"part", "repository", b"repository", "series", b"series", "task_id", b"task_id", "whole_set_id", b"whole_set_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackUpStep: _TypeAlias = BackUpStep  # noqa: Y015
+
+@_typing.final
+class BackUpStateStep(_message.Message):
+    """Upload the cluster's state and images from a manager. The repository has the user's password."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class KeepEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    REPOSITORY_FIELD_NUMBER: _builtins.int
+    SERIES_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
+    CHECK_FIELD_NUMBER: _builtins.int
+    CHECK_ALL_FIELD_NUMBER: _builtins.int
+    LAST_BACKUP_ID_FIELD_NUMBER: _builtins.int
+    series: _builtins.str
+    check: _builtins.bool
+    check_all: _builtins.bool
+    last_backup_id: _builtins.str
+    """See PrepareRepositoryStep."""
+    @_builtins.property
+    def repository(self) -> _backup_pb2.Repository: ...
+    @_builtins.property
+    def keep(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """See BackUpStep for these fields."""
+
+    def __init__(
+        self,
+        *,
+        repository: _backup_pb2.Repository | None = ...,
+        series: _builtins.str = ...,
+        keep: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        check: _builtins.bool = ...,
+        check_all: _builtins.bool = ...,
+        last_backup_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "check_all", b"check_all", "keep", b"keep", "last_backup_id", b"last_backup_id", "repository", b"repository", "series", b"series"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackUpStateStep: _TypeAlias = BackUpStateStep  # noqa: Y015
 
 @_typing.final
 class DownloadStep(_message.Message):
@@ -579,6 +771,23 @@ class VolumeLabels(_message.Message):
 Global___VolumeLabels: _TypeAlias = VolumeLabels  # noqa: Y015
 
 @_typing.final
+class RevertStep(_message.Message):
+    """Undo the transfer's InstallStep, as far as it has happened."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevertStep: _TypeAlias = RevertStep  # noqa: Y015
+
+@_typing.final
 class RetireStep(_message.Message):
     """Turn the volumes, which have moved to another node, into kept folders."""
 
@@ -656,6 +865,8 @@ class VolumeStep(_message.Message):
     DELETE_RETIRED_FIELD_NUMBER: _builtins.int
     DISCARD_FIELD_NUMBER: _builtins.int
     COPY_FIELD_NUMBER: _builtins.int
+    BACK_UP_STATE_FIELD_NUMBER: _builtins.int
+    REVERT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Unique for the transfer and the action. Other fields may change while the step runs."""
     transfer_id: _builtins.str
@@ -685,6 +896,10 @@ class VolumeStep(_message.Message):
     def discard(self) -> Global___DiscardStep: ...
     @_builtins.property
     def copy(self) -> Global___CopyStep: ...
+    @_builtins.property
+    def back_up_state(self) -> Global___BackUpStateStep: ...
+    @_builtins.property
+    def revert(self) -> Global___RevertStep: ...
     def __init__(
         self,
         *,
@@ -703,12 +918,14 @@ class VolumeStep(_message.Message):
         delete_retired: Global___DeleteRetiredStep | None = ...,
         discard: Global___DiscardStep | None = ...,
         copy: Global___CopyStep | None = ...,
+        back_up_state: Global___BackUpStateStep | None = ...,
+        revert: Global___RevertStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "copy", b"copy", "delete_retired", b"delete_retired", "discard", b"discard", "download", b"download", "fetch_images", b"fetch_images", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "send", b"send", "serve_repository", b"serve_repository"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "copy", b"copy", "delete_retired", b"delete_retired", "discard", b"discard", "download", b"download", "fetch_images", b"fetch_images", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "revert", b"revert", "send", b"send", "serve_repository", b"serve_repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "copy", b"copy", "delete_retired", b"delete_retired", "discard", b"discard", "download", b"download", "fetch_images", b"fetch_images", "id", b"id", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "send", b"send", "serve_repository", b"serve_repository", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "copy", b"copy", "delete_retired", b"delete_retired", "discard", b"discard", "download", b"download", "fetch_images", b"fetch_images", "id", b"id", "install", b"install", "prepare_repository", b"prepare_repository", "receive", b"receive", "retire", b"retire", "revert", b"revert", "send", b"send", "serve_repository", b"serve_repository", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "download", "serve_repository", "fetch_images", "send", "receive", "install", "retire", "delete_retired", "discard", "copy"]  # noqa: Y015
+    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "download", "serve_repository", "fetch_images", "send", "receive", "install", "retire", "delete_retired", "discard", "copy", "back_up_state", "revert"]  # noqa: Y015
     _WhichOneofArgType_action: _TypeAlias = _typing.Literal["action", b"action"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_action) -> _WhichOneofReturnType_action | None: ...
 
@@ -752,15 +969,28 @@ class StepResult(_message.Message):
     WARNING_FIELD_NUMBER: _builtins.int
     PAUSED_NS_FIELD_NUMBER: _builtins.int
     CHECKED_FIELD_NUMBER: _builtins.int
+    DAMAGE_FIELD_NUMBER: _builtins.int
+    IS_LAST_MISSING_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
     step_id: _builtins.str
     error: _builtins.str
     """Empty if the step has succeeded."""
     warning: _builtins.str
     paused_ns: _builtins.int
     checked: _builtins.bool
+    """True if the check that the step asked for has passed. Otherwise `damage` may say why not."""
+    damage: _builtins.str
+    is_last_missing: _builtins.bool
+    """True if the repository lacks `last_backup_id`, or is refused. The step may have failed."""
     @_builtins.property
     def backup(self) -> _backup_pb2.VolumeBackup:
         """These fields are set by a BackUpStep. See BackupStatus for `warning`."""
+
+    @_builtins.property
+    def awaited(self) -> Global___BackupGate:
+        """A step that waits at its gate reports this under its id with the suffix ".gate". It has the
+        stage that the step waits for, and the id of its pause while that lasts.
+        """
 
     def __init__(
         self,
@@ -771,10 +1001,13 @@ class StepResult(_message.Message):
         warning: _builtins.str = ...,
         paused_ns: _builtins.int = ...,
         checked: _builtins.bool = ...,
+        damage: _builtins.str = ...,
+        is_last_missing: _builtins.bool = ...,
+        awaited: Global___BackupGate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "backup", b"backup"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "checked", b"checked", "error", b"error", "paused_ns", b"paused_ns", "step_id", b"step_id", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "backup", b"backup", "checked", b"checked", "damage", b"damage", "error", b"error", "is_last_missing", b"is_last_missing", "paused_ns", b"paused_ns", "step_id", b"step_id", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -826,6 +1059,8 @@ class CreateTransferRequest(_message.Message):
     AS_NAME_FIELD_NUMBER: _builtins.int
     KEPT_ID_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
+    UNDO_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     kind: Global___TransferKind.ValueType
     volume: _builtins.str
@@ -846,6 +1081,12 @@ class CreateTransferRequest(_message.Message):
     """If set, this kept folder is restored instead of a backup. `volume` may then be empty."""
     dry_run: _builtins.bool
     """If set, the response shows what would happen, and nothing is changed."""
+    stack: _builtins.str
+    """If set, all volumes of this stack are backed up or restored. `backup_id` is then the id of a
+    StackBackup, `as_name` is another stack, and `origin` may name a target.
+    """
+    undo: _builtins.bool
+    """If set, the stack gets back the data that its latest restore has replaced."""
     def __init__(
         self,
         *,
@@ -859,10 +1100,12 @@ class CreateTransferRequest(_message.Message):
         as_name: _builtins.str = ...,
         kept_id: _builtins.str = ...,
         dry_run: _builtins.bool = ...,
+        stack: _builtins.str = ...,
+        undo: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["as_name", b"as_name", "backup_id", b"backup_id", "dry_run", b"dry_run", "kept_id", b"kept_id", "kind", b"kind", "node", b"node", "origin", b"origin", "request_id", b"request_id", "to_node", b"to_node", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["as_name", b"as_name", "backup_id", b"backup_id", "dry_run", b"dry_run", "kept_id", b"kept_id", "kind", b"kind", "node", b"node", "origin", b"origin", "request_id", b"request_id", "stack", b"stack", "to_node", b"to_node", "undo", b"undo", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -873,16 +1116,24 @@ class CreateTransferResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TRANSFER_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def transfer(self) -> Global___TransferView: ...
+    def transfer(self) -> Global___TransferView:
+        """For a stack, this is the first of `parts`."""
+
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___TransferView]:
+        """All transfers that the request has created."""
+
     def __init__(
         self,
         *,
         transfer: Global___TransferView | None = ...,
+        parts: _abc.Iterable[Global___TransferView] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["transfer", b"transfer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parts", b"parts", "transfer", b"transfer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -901,6 +1152,8 @@ class TransferView(_message.Message):
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
     NODE_DOWN_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
+    KEPT_ID_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     to_hostname: _builtins.str
     target_name: _builtins.str
@@ -908,6 +1161,8 @@ class TransferView(_message.Message):
     """Says what the transfer waits for, if it does."""
     node_down: _builtins.bool
     """True if the volumes' node is down or was removed, so that nothing can stop its tasks."""
+    kept_id: _builtins.str
+    """The kept folder that has the data that a restore replaces in place."""
     @_builtins.property
     def transfer(self) -> Global___Transfer: ...
     @_builtins.property
@@ -922,6 +1177,10 @@ class TransferView(_message.Message):
 
     @_builtins.property
     def progress(self) -> Global___TransferProgress: ...
+    @_builtins.property
+    def left_out(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The folders that a backup leaves out, although its services or its stack write to them."""
+
     def __init__(
         self,
         *,
@@ -934,10 +1193,12 @@ class TransferView(_message.Message):
         waits_for: _builtins.str = ...,
         progress: Global___TransferProgress | None = ...,
         node_down: _builtins.bool = ...,
+        left_out: _abc.Iterable[_builtins.str] | None = ...,
+        kept_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "node_down", b"node_down", "progress", b"progress", "replaced", b"replaced", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "kept_id", b"kept_id", "left_out", b"left_out", "node_down", b"node_down", "progress", b"progress", "replaced", b"replaced", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -106,6 +106,7 @@ class Volume(_message.Message):
     STATUS_FIELD_NUMBER: _builtins.int
     IS_ABANDONED_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    COVERAGE_FIELD_NUMBER: _builtins.int
     IS_LOST_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     ALIAS_FIELD_NUMBER: _builtins.int
@@ -152,6 +153,10 @@ class Volume(_message.Message):
     def backup(self) -> _backup_pb2.BackupStatus:
         """Managers set this if the volume was ever backed up, or an attempt has failed."""
 
+    @_builtins.property
+    def coverage(self) -> _backup_pb2.Coverage:
+        """Managers set this if they have a record of the volume."""
+
     def __init__(
         self,
         *,
@@ -170,6 +175,7 @@ class Volume(_message.Message):
         status: _builtins.str = ...,
         is_abandoned: _builtins.bool = ...,
         backup: _backup_pb2.BackupStatus | None = ...,
+        coverage: _backup_pb2.Coverage | None = ...,
         is_lost: _builtins.bool = ...,
         size_bytes: _builtins.int | None = ...,
         alias: _builtins.str = ...,
@@ -177,9 +183,9 @@ class Volume(_message.Message):
         stack: _builtins.str = ...,
         node_removed: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "meta", b"meta", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup", b"backup", "coverage", b"coverage", "meta", b"meta", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "alias", b"alias", "backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_abandoned", b"is_abandoned", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "node_removed", b"node_removed", "options", b"options", "service_name", b"service_name", "size_bytes", b"size_bytes", "stack", b"stack", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "alias", b"alias", "backup", b"backup", "coverage", b"coverage", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_abandoned", b"is_abandoned", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "node_removed", b"node_removed", "options", b"options", "service_name", b"service_name", "size_bytes", b"size_bytes", "stack", b"stack", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
@@ -302,6 +308,7 @@ class VolumeRecord(_message.Message):
     WRITTEN_AT_NS_FIELD_NUMBER: _builtins.int
     DISPUTED_BY_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    RESTORED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """NAME@NODE_ID."""
     name: _builtins.str
@@ -355,6 +362,10 @@ class VolumeRecord(_message.Message):
 
     @_builtins.property
     def backup(self) -> _backup_pb2.BackupStatus: ...
+    @_builtins.property
+    def restored(self) -> Global___StackRestore:
+        """Set if the latest restore of the volume was that of its stack, for `stack restore --undo`."""
+
     def __init__(
         self,
         *,
@@ -380,14 +391,41 @@ class VolumeRecord(_message.Message):
         written_at_ns: _builtins.int = ...,
         disputed_by: _abc.Iterable[_builtins.str] | None = ...,
         backup: _backup_pb2.BackupStatus | None = ...,
+        restored: Global___StackRestore | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "expiry", b"expiry", "meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "expiry", b"expiry", "meta", b"meta", "restored", b"restored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "disputed_by", b"disputed_by", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "is_unclaimed", b"is_unclaimed", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stack", b"stack", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "disputed_by", b"disputed_by", "expiry", b"expiry", "hostname", b"hostname", "id", b"id", "is_temporary", b"is_temporary", "is_unclaimed", b"is_unclaimed", "key_digest", b"key_digest", "lineage", b"lineage", "meta", b"meta", "name", b"name", "node_id", b"node_id", "restored", b"restored", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stack", b"stack", "target", b"target", "writers", b"writers", "written_at_ns", b"written_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VolumeRecord: _TypeAlias = VolumeRecord  # noqa: Y015
+
+@_typing.final
+class StackRestore(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SET_ID_FIELD_NUMBER: _builtins.int
+    AT_NS_FIELD_NUMBER: _builtins.int
+    KEPT_ID_FIELD_NUMBER: _builtins.int
+    set_id: _builtins.str
+    at_ns: _builtins.int
+    kept_id: _builtins.str
+    """The kept folder with the replaced data. It is empty if this node didn't have the volume."""
+    def __init__(
+        self,
+        *,
+        set_id: _builtins.str = ...,
+        at_ns: _builtins.int = ...,
+        kept_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ns", b"at_ns", "kept_id", b"kept_id", "set_id", b"set_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackRestore: _TypeAlias = StackRestore  # noqa: Y015
 
 @_typing.final
 class VolumeExpiry(_message.Message):
@@ -578,19 +616,25 @@ class ReadRepositoryRequest(_message.Message):
 
     REPOSITORY_FIELD_NUMBER: _builtins.int
     CREATE_FIELD_NUMBER: _builtins.int
+    FORGET_IDS_FIELD_NUMBER: _builtins.int
     create: _builtins.bool
     """If true, a missing repository is created. Otherwise it has no backups."""
     @_builtins.property
     def repository(self) -> _backup_pb2.Repository: ...
+    @_builtins.property
+    def forget_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """These backups and their data are deleted first."""
+
     def __init__(
         self,
         *,
         repository: _backup_pb2.Repository | None = ...,
         create: _builtins.bool = ...,
+        forget_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "repository", b"repository"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "forget_ids", b"forget_ids", "repository", b"repository"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

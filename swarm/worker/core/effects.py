@@ -352,6 +352,18 @@ class RunStep:
 
 
 @dataclass(frozen=True, slots=True)
+class ContinueStep:
+    """Answer StepWaits. A step ignores this if it no longer waits for that stage.
+
+    `is_together` is True if the leader has seen this very pause before it let any part resume.
+    """
+
+    step_id: str
+    stage: api.BackupStage.ValueType
+    is_together: bool
+
+
+@dataclass(frozen=True, slots=True)
 class CancelStep:
     """End a running step. Its StepEnded follows once none of its programs runs any more."""
 
@@ -365,7 +377,7 @@ class KeepTransferFiles:
     transfer_ids: Sequence[str]
 
 
-StepEffect = RunStep | CancelStep | KeepTransferFiles
+StepEffect = RunStep | ContinueStep | CancelStep | KeepTransferFiles
 
 TaskEffect = (
     Prepare | CancelPrepare | FindOutsideWriters | Start | Wait | WatchHealth | Stop | Remove

@@ -393,6 +393,14 @@ class StepEnded:
     result: api.StepResult
 
 
+@dataclass(frozen=True, slots=True)
+class StepWaits:
+    """A backup waits for a stage. If that is RESUME, its pause has a new, unique id."""
+
+    step_id: str
+    awaited: api.BackupGate
+
+
 TaskEvent = (
     Prepared
     | PrepareFailed
@@ -430,6 +438,7 @@ Event = (
     | VolumesListFailed
     | VolumesRemoved
     | StepEnded
+    | StepWaits
     | DiscardTasks
     | Received
     | SessionClosed

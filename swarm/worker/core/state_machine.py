@@ -189,6 +189,8 @@ class AgentCore:
                     self._step_task(task_id, task_messages.Discard(), now, now_ns)
             case events.StepEnded(result):
                 self._steps.end_step(result)
+            case events.StepWaits(step_id, awaited):
+                self._steps.record_wait(step_id, awaited)
             case events.StopAll():
                 self._stop_all(now, now_ns)
             case events.Deregister():

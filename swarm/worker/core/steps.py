@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 
 from swarm import api
 from swarm.model.tasks import data_of
+from swarm.model.transfers import gate_report_id
 from swarm.worker.core import effects
 from swarm.worker.core.task import TaskStateMachine
 
@@ -23,10 +24,17 @@ class Steps:
         self._cancelled_ids: set[str] = set()
         self._result_by_id: dict[str, api.StepResult] = {}
         self._kept_transfer_ids: list[str] | None = None
+        # Maps the id of a running step to the stage that it has last waited for.
+        self._awaited_by_id: dict[str, api.BackupGate] = {}
+        self._waiting_ids: set[str] = set()
 
     @property
     def results(self) -> list[api.StepResult]:
-        return list(self._result_by_id.values())
+        reports = (
+            api.StepResult(step_id=gate_report_id(key), awaited=awaited)
+            for key, awaited in self._awaited_by_id.items()
+        )
+        return [*self._result_by_id.values(), *reports]
 
     @property
     def held_volumes(self) -> set[str]:
@@ -45,8 +53,15 @@ class Steps:
         self._cancelled_ids.update(withdrawn)
         return [effects.CancelStep(key) for key in withdrawn]
 
+    def record_wait(self, step_id: str, awaited: api.BackupGate) -> None:
+        self._awaited_by_id[step_id] = awaited
+        self._waiting_ids.add(step_id)
+        self.changed = True
+
     def end_step(self, result: api.StepResult) -> None:
         del self._running[result.step_id]
+        self._waiting_ids.discard(result.step_id)
+        self.changed |= self._awaited_by_id.pop(result.step_id, None) is not None
         if result.step_id in self._cancelled_ids:
             self._cancelled_ids.remove(result.step_id)
         else:
@@ -56,7 +71,7 @@ class Steps:
     def start_steps(
         self, machines: Collection[TaskStateMachine], *, is_saved: bool
     ) -> list[effects.Effect]:
-        """Start the steps that may run now.
+        """Start the steps that may run now, and continue those whose gate has opened.
 
         `is_saved` is True if the version of the assignments is on disk. A volume is installed only
         then. Otherwise a lagging manager could tell the next agent to retire it once more.
@@ -65,12 +80,22 @@ class Steps:
             return []
         out = self._keep_files(self._assigned.transfer_ids)
         for step in self._assigned.steps:
+            if step.id in self._waiting_ids:
+                out += self._pass_gate(step)
             if step.id in self._running or step.id in self._result_by_id:
                 continue
             if self._is_free(step, machines) and (is_saved or not step.HasField("install")):
                 self._running[step.id] = step
                 out.append(effects.RunStep(step))
         return out
+
+    def _pass_gate(self, step: api.VolumeStep) -> list[effects.Effect]:
+        awaited, gate = self._awaited_by_id[step.id], step.back_up.gate
+        if gate.stage < awaited.stage:
+            return []
+        self._waiting_ids.remove(step.id)
+        is_together = bool(awaited.pause_id) and awaited.pause_id == gate.pause_id
+        return [effects.ContinueStep(step.id, awaited.stage, is_together)]
 
     def _keep_files(self, assigned_ids: Iterable[str]) -> list[effects.Effect]:
         kept = sorted(
@@ -98,7 +123,7 @@ class Steps:
 
 def _needs_quiet(step: api.VolumeStep) -> bool:
     is_last_pass = step.send.is_last or step.copy.is_last
-    return is_last_pass or step.WhichOneof("action") in ("install", "retire", "discard")
+    return is_last_pass or step.WhichOneof("action") in ("install", "revert", "retire", "discard")
 
 
 def _data_of(machine: TaskStateMachine) -> list[str]:

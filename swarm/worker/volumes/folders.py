@@ -28,7 +28,7 @@ from swarm import api
 from swarm.host.disk import FatalDiskError, fsync_folder, make_folder, write_durably
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
-from swarm.model.transfers import name_volumes
+from swarm.model.transfers import kept_id_of, name_volumes
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import binds_folder, describe_volume, short_volume_name
 from swarm.worker.core.network.facts import router_mark
@@ -41,7 +41,6 @@ from swarm.worker.volumes.sandbox import check_root
 
 _NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}")
 _KEPT_NAME = re.compile(r"([0-9a-f]+)\.([0-9]+)\.(moved|replaced)")
-_KEPT_ID_LENGTH = 12
 # The reminder of a kept folder ends by itself, because a user may want to keep the data forever.
 _REMINDER_DAYS = range(30, 37)
 _JOURNAL, _INSTALLED = "install.json", "installed"
@@ -355,8 +354,7 @@ class Folders:
         return folder
 
     def _kept_id(self, step: api.VolumeStep) -> str:
-        key = f"{step.transfer_id} {self._identity.node_id}"
-        return hashlib.sha256(key.encode()).hexdigest()[:_KEPT_ID_LENGTH]
+        return kept_id_of(step.transfer_id, self._identity.node_id)
 
     async def _transfer_folder(self, transfer_id: str) -> Path:
         return await self._find_spare() / "transfers" / check_name(transfer_id)

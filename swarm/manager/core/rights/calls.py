@@ -43,7 +43,7 @@ _METHODS_BY_ROLE = {
         GetCaller Audit AppendAudit GetCluster WatchManagers GetRegistry GetNode ListNodes
         GetService ListServices ServiceHistory StackHistory GetTask ListTasks ServiceLogs Explain
         GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
-        GetImage ListImages ListVolumes ListBackups ListTransfers
+        GetImage ListImages ListVolumes ListBackups ListCoverage ListTransfers
         Stats GetUsage DiskUsage Watch WatchProblems Events
     """,
     api.USER_ROLE_DEPLOYER: """
@@ -63,7 +63,7 @@ _METHODS_BY_ROLE = {
         RotateRoot RemoveStolenNode
         CreateUser GetUser ListUsers UpdateUser RemoveUser CreateToken RemoveToken
         CreateChannel GetChannel ListChannels RemoveChannel TestChannel
-        CreateBackupTarget RemoveBackupTarget
+        CreateBackupTarget UpdateBackupTarget RemoveBackupTarget PruneBackups
         UpdateRegistry CreateRegistryCertificate
     """,
 }
