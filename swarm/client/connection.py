@@ -171,7 +171,7 @@ class Connection:
     ) -> Response:
         """Call `method`, trying each manager in turn until one responds.
 
-        Write requests get a request ID if they have none. `work_s` is added to all timeouts, for a
+        Write requests get a request ID if they have none. `work_s` is added to each attempt, for a
         call that keeps a manager busy. Raise SwarmError if the call is rejected or times out.
         """
         changes = hasattr(request, "request_id")
@@ -184,7 +184,7 @@ class Connection:
         def attempt(stubs: Stubs, timeout_s: float) -> Response:
             return method(stubs)(sent, timeout=timeout_s)
 
-        deadline_s = (deadline_s or self._deadline_s) + work_s
+        deadline_s = deadline_s or self._deadline_s
         return self._call_with_retries(attempt, deadline_s, changes=changes, work_s=work_s)
 
     def exchange(
@@ -259,7 +259,7 @@ class Connection:
         rounds = _Attempts(len(self.endpoints), time.monotonic() + deadline_s, self._answered)
         while True:
             left = max(rounds.deadline - time.monotonic(), 0.0)
-            timeout_s = min(left, self._attempt_s + work_s) if len(self.endpoints) > 1 else left
+            timeout_s = work_s + (min(left, self._attempt_s) if len(self.endpoints) > 1 else left)
             try:
                 answer = call(self._get_stubs(), timeout_s)
                 self._answered = True

@@ -3,6 +3,7 @@
 Only the leader publishes these metrics, so that a sum doesn't count a service once per manager.
 """
 
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
@@ -15,7 +16,7 @@ from swarm.host.metrics import Definition, MetricGroup
 from swarm.manager.core.raft import Status
 from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
-from swarm.manager.core.volumes.groups import backup_target_of, data_of_service
+from swarm.manager.core.volumes.coverage import judge_service_coverage
 from swarm.manager.manager import Manager
 from swarm.model.conditions import conditions_of, is_blocked
 from swarm.model.containers import is_container
@@ -67,14 +68,15 @@ _FAILURES = LEADER_ONLY.define(
 _BACKUP_TIME = LEADER_ONLY.define(
     "swarm_service_backup_timestamp_seconds",
     "gauge",
-    "When the service's volumes were last backed up, or 0 if one of them never was. Only services "
-    "with the label swarm.backup have a series.",
+    "When the service's volumes were last backed up, or 0 if one of them has no backup. Only "
+    "services whose data should be backed up have a series.",
     _SERVICE_LABELS,
 )
 _BACKUP_FAILED = LEADER_ONLY.define(
     "swarm_service_backup_failed",
     "gauge",
-    "1 if the latest backup of one of the service's volumes has failed, otherwise 0.",
+    "1 if the backups of one of the service's volumes have failed, are damaged or have ended, "
+    "otherwise 0.",
     _SERVICE_LABELS,
 )
 _NODE_UP = LEADER_ONLY.define(
@@ -179,11 +181,10 @@ class LeaderMetrics:
         yield _UPDATE_STATE, (*labels, UPDATE_STATE.name_of(service.update.state)), 1
         yield _WAITING, labels, store.count_unscheduled(service.id)
         yield _FAILURES, labels, self._failures_by_service_id[service.id]
-        if backup_target_of(spec):
-            statuses = [row.backup for row in data_of_service(store, service)]
-            oldest_ns = min((status.last.taken_at_ns for status in statuses), default=0)
-            yield _BACKUP_TIME, labels, oldest_ns / NS_PER_SECOND
-            yield _BACKUP_FAILED, labels, any(status.error for status in statuses)
+        judged = judge_service_coverage(store, service, time.time_ns())
+        if wanted := [one for one in judged if one.planned_target or one.problem]:
+            yield _BACKUP_TIME, labels, min(one.last.taken_at_ns for one in wanted) / NS_PER_SECOND
+            yield _BACKUP_FAILED, labels, any(one.problem and not one.is_warning for one in wanted)
 
     def _measure_node(self, node: api.Node) -> Iterator[_Series]:
         labels, capacity = (node.description.hostname, node.id), node.description.resources

@@ -281,7 +281,7 @@ SNAPSHOT_COMMAND_S_MAX = 3600
 # busy machine, or to delete backups.
 REPOSITORY_WORK_S_MAX = 3600.0
 # All parts of a stack's backup or restore change in one transaction.
-SET_PARTS_MAX = 100
+SET_PARTS_MAX = 50
 # Only the newest backups of a repository are listed, so that the list fits into one message.
 LISTED_BACKUPS_MAX = 5_000
 # The output of ps(1) includes command lines, and a container can have gigabytes of them.
@@ -363,10 +363,13 @@ FROM_USER = FieldLimits(
         # These are stored, or quoted by errors.
         **{f"CreateBackupTargetRequest.{name}": 1 << 10 for name in ("location", "password")},
         **{f"CreateTransferRequest.{name}": 1 << 10 for name in ("volume", "backup_id", "kept_id")},
+        **{f"{name}Request.stack": 1 << 10 for name in ("CreateTransfer", "ListBackups")},
+        **{f"PruneBackupsRequest.{name}": 1 << 10 for name in ("origin", "series")},
     },
     list_items={
         # A manager compares each of these with all services or all images.
         "BuildSettings.names": 100,
+        "PruneBackupsRequest.series": 100,
         "BuildSettings.bases": IMAGE_NAMES_MAX,
         "SaveImageRequest.references": IMAGE_NAMES_MAX,
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,
@@ -386,6 +389,7 @@ FROM_USER = FieldLimits(
         "Volume": 8 << 10,
         "UserSpec": 8 << 10,
         "CreateBackupTargetRequest": 16 << 10,
+        "UpdateBackupTargetRequest": 16 << 10,
     },
 )
 FROM_NODE = FieldLimits(

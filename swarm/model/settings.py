@@ -215,11 +215,6 @@ def has_schedule(spec: api.ServiceSpec) -> bool:
     return SCHEDULE.label in spec.annotations.labels
 
 
-def has_snapshot_settings(spec: api.ServiceSpec) -> bool:
-    settings = (SNAPSHOT_MAX_PAUSE, SNAPSHOT_BEFORE, SNAPSHOT_AFTER)
-    return any(setting.label in spec.annotations.labels for setting in settings)
-
-
 def is_setting(label: str) -> bool:
     """Return True if the label is reserved for settings, even if it is misspelled."""
     if not label.startswith("swarm.") or label.startswith(_FOREIGN_PREFIX):

@@ -18,11 +18,15 @@ _KEPT_ID_LENGTH = 12
 
 def kind_name(transfer: api.Transfer) -> str:
     """Return "backup", "restore", "move" or "copy"."""
+    if is_backup(transfer):
+        return "backup"
     return api.TransferKind.Name(transfer.kind).removeprefix("TRANSFER_KIND_").lower()
 
 
 def describe_transfer(transfer: api.Transfer) -> str:
     """Return a text such as "move of shop_data, shop_wal"."""
+    if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
+        return "backup of the cluster's state"
     if is_copy(transfer):
         return f"copy of {name_volumes(transfer.volumes[:1], transfer)} to {transfer.volumes[1]}"
     return f"{kind_name(transfer)} of {name_volumes(transfer.volumes, transfer)}"
@@ -36,11 +40,12 @@ def name_volumes(names: Iterable[str], transfer: api.Transfer | None = None) -> 
 
 def describe_conflict(transfer: api.Transfer) -> str:
     """Return the error for a request that must wait until the transfer has ended."""
-    if is_copy(transfer):
+    if transfer.kind in (api.TRANSFER_KIND_COPY, api.TRANSFER_KIND_STATE_BACKUP):
         return f"The {describe_transfer(transfer)} hasn't ended. Wait for it."
+    noun, name = ("stack", transfer.stack) if transfer.stack else ("volume", transfer.volumes[0])
     return (
         f"The {describe_transfer(transfer)} hasn't ended. Wait for it, or end it with `swarmctl "
-        f"volume {kind_name(transfer)} --cancel {short_volume_name(transfer.volumes[0])}`."
+        f"{noun} {kind_name(transfer)} --cancel {short_volume_name(name)}`."
     )
 
 
@@ -58,6 +63,11 @@ def has_ended(transfer: api.Transfer) -> bool:
 
 def is_running(transfer: api.Transfer) -> bool:
     return transfer.phase != api.TRANSFER_PHASE_WAITING and not has_ended(transfer)
+
+
+def is_backup(transfer: api.Transfer) -> bool:
+    """Return True for a backup of volumes, or of the cluster's state."""
+    return transfer.kind in (api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_STATE_BACKUP)
 
 
 def is_copy(transfer: api.Transfer) -> bool:

@@ -21,6 +21,7 @@ _ACTION_BY_METHOD = {
     "JoinTokens": "join-token",
     "ListProcesses": "top",
     "Plan": "plan",
+    "PruneBackups": "backup-target prune",
     "ReadFiles": "cp",
     "ReadRoot": "export",
     "RemoveStolenNode": "node rm --stolen",

@@ -368,7 +368,7 @@ class BackupStatus(_message.Message):
     FIRST_AT_NS_FIELD_NUMBER: _builtins.int
     DAMAGE_FIELD_NUMBER: _builtins.int
     IS_MISSING_FIELD_NUMBER: _builtins.int
-    WAS_PLANNED_FIELD_NUMBER: _builtins.int
+    PLANNED_AT_NS_FIELD_NUMBER: _builtins.int
     WHOLE_SET_ID_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """Backups of the same data share a series, and expire only each other. So a new, empty database
@@ -396,8 +396,10 @@ class BackupStatus(_message.Message):
     """Says why the repository is in doubt. It stays until a check of all its data has passed."""
     is_missing: _builtins.bool
     """True if the repository didn't have `last` at the latest attempt."""
-    was_planned: _builtins.bool
-    """True if a label or the default target asked for backups at the latest attempt."""
+    planned_at_ns: _builtins.int
+    """When the leader first saw that a label or the default target asks for backups. Only the label
+    swarm.backup=none, a restore and the loss of the data reset it.
+    """
     whole_set_id: _builtins.str
     """The latest stack backup that was whole."""
     @_builtins.property
@@ -420,12 +422,12 @@ class BackupStatus(_message.Message):
         first_at_ns: _builtins.int = ...,
         damage: _builtins.str = ...,
         is_missing: _builtins.bool = ...,
-        was_planned: _builtins.bool = ...,
+        planned_at_ns: _builtins.int = ...,
         whole_set_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last", b"last"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempted_at_ns", b"attempted_at_ns", "checked_at_ns", b"checked_at_ns", "damage", b"damage", "error", b"error", "first_at_ns", b"first_at_ns", "incarnation", b"incarnation", "is_missing", b"is_missing", "last", b"last", "repository", b"repository", "series", b"series", "target_id", b"target_id", "target_name", b"target_name", "warning", b"warning", "was_planned", b"was_planned", "whole_set_id", b"whole_set_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempted_at_ns", b"attempted_at_ns", "checked_at_ns", b"checked_at_ns", "damage", b"damage", "error", b"error", "first_at_ns", b"first_at_ns", "incarnation", b"incarnation", "is_missing", b"is_missing", "last", b"last", "planned_at_ns", b"planned_at_ns", "repository", b"repository", "series", b"series", "target_id", b"target_id", "target_name", b"target_name", "warning", b"warning", "whole_set_id", b"whole_set_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

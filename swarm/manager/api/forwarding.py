@@ -52,17 +52,20 @@ class Forwarding:
         here: Callable[[Request, api.Caller], Awaitable[Response]],
         method: str,
         timeout_s: float = 3600.0,
+        work_s: float = 0.0,
     ) -> Response:
         """Handle the request locally if this manager is the leader, and forward it otherwise.
 
         `here` is the local handler, and `method` is the RPC to call on the leader. If there is no
-        leader, wait for one until the caller's deadline, but at most `timeout_s`.
+        leader, wait for one until the caller's deadline, but at most `timeout_s`. The leader
+        itself may take `work_s` longer.
         """
         if getattr(request, "request_id", None) == "":
             # The request needs an id, so that a retry after a leader change takes effect only once.
             request.request_id = secrets.token_hex(16)  # type: ignore[attr-defined]
         timeout_s = min(context.time_remaining() or _DEADLINE_S, timeout_s)
-        route = requests.Route(context.is_forwarded, time.monotonic() + timeout_s - _ANSWER_S)
+        deadline = time.monotonic() + timeout_s - _ANSWER_S
+        route = requests.Route(context.is_forwarded, deadline, work_s)
         while True:
             try:
                 match self._next_hop(route):

@@ -17,9 +17,12 @@ from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.data_warnings import warn_of_data
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
+from swarm.model.limits import REPOSITORY_WORK_S_MAX
 
 # A read fails if it finds no leader within this time.
 READ_TIMEOUT_S = 5.0
+# A slow request has a long deadline, but must not wait that long for a leader.
+_ELECTION_S = 10.0
 # Time out this long before the client's deadline, so that the client gets a descriptive error.
 _ANSWER_S = 0.3
 
@@ -127,6 +130,7 @@ class ControlRequests:
 
 def on_leader(
     handler: Callable[[_Methods, Request, api.Caller], Awaitable[Response]],
+    **limits_s: float,
 ) -> Callable[[_Methods, Request, CallContext], Awaitable[Response]]:
     """Make an RPC method run on the leader. Followers forward it to the RPC of the same name.
 
@@ -136,9 +140,16 @@ def on_leader(
     @wraps(handler)
     async def method(self: _Methods, request: Request, context: CallContext) -> Response:
         here = partial(handler, self)
-        return await self.forwarding.on_leader(context, request, here, handler.__name__)
+        return await self.forwarding.on_leader(context, request, here, handler.__name__, **limits_s)
 
     return method
+
+
+def slow_on_leader(
+    handler: Callable[[_Methods, Request, api.Caller], Awaitable[Response]],
+) -> Callable[[_Methods, Request, CallContext], Awaitable[Response]]:
+    """Like `on_leader`, but a follower waits while the leader reads a backup target."""
+    return on_leader(handler, timeout_s=_ELECTION_S, work_s=REPOSITORY_WORK_S_MAX)
 
 
 def index_of(

@@ -113,7 +113,7 @@ class StackMethods(ControlRequests):
         async with self.subnet_lock:
             warnings = await self.change_services(caller, request.request_id, build)
         # A request with a used id isn't checked again, so it may name another stack's services.
-        rows = stack.services_of(self.store, request.name)
+        rows = self.store.services_of_stack(request.name)
         spec_by_name = {row.name: self.store.current_spec(row.id) for row in rows}
         sent = [spec for spec in request.services if spec.annotations.name in spec_by_name]
         specs = [spec_by_name[spec.annotations.name] for spec in sent]
@@ -135,7 +135,7 @@ class StackMethods(ControlRequests):
         """
         return [
             api.StackChange(table=api.TABLE_SERVICE, id=row.id, name=row.name)
-            for row in stack.services_of(self.store, name)
+            for row in self.store.services_of_stack(name)
         ]
 
 

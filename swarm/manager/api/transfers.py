@@ -1,104 +1,72 @@
-"""Control API methods for backup targets, and for backing up, restoring and moving volumes."""
+"""Control API methods for backing up, restoring and moving volumes."""
 
-import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-
-import grpc.aio
+from itertools import filterfalse
 
 from swarm import api
-from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.manager.agents import NodeVolumes
+from swarm.manager.api.backup_targets import BackupTargetMethods
 from swarm.manager.api.callers import CallContext
-from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
+from swarm.manager.api.requests import READ_TIMEOUT_S, on_leader, slow_on_leader
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.requests import RequestIds
-from swarm.manager.core.store import View, is_down, redacted
-from swarm.manager.core.transfers.steps import open_as_owner
-from swarm.manager.core.transfers.turns import waits_for
-from swarm.manager.core.validate import backup_targets, objects, transfers
+from swarm.manager.core.store import Ids, View, is_down
+from swarm.manager.core.store.objects import wrap
+from swarm.manager.core.transfers.turns import parts_of, waits_for
+from swarm.manager.core.validate import stack_backups, stack_restores, transfers
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
-from swarm.manager.core.volumes.groups import group_of
-from swarm.manager.image_nodes import ImageNodes
+from swarm.manager.core.volumes.groups import Group, group_of
+from swarm.manager.core.volumes.policy import is_excluded, left_out_folders
 from swarm.model.messages import copy_with
-from swarm.model.transfers import PROBE_REPOSITORY, has_ended, is_copy, is_running, used_node_ids
+from swarm.model.transfers import (
+    has_ended,
+    is_copy,
+    is_in_place,
+    is_running,
+    kept_id_of,
+    used_node_ids,
+)
 from swarm.model.volumes import is_anonymous_name
 
-# The agent gives up on a repository sooner. This limit applies only if the agent hangs.
-_READ_S = 55.0
-# Builds a transfer's row from the store, the request and a new id.
-_Builder = Callable[[View, api.CreateTransferRequest, str], api.Transfer]
+# Builds the rows of a request from the store, the request and new ids.
+_Builder = Callable[[View, api.CreateTransferRequest, Ids], Sequence[api.Transfer]]
+_NEW_ROW_BY_KIND = {
+    api.TRANSFER_KIND_BACKUP: transfers.new_backup,
+    api.TRANSFER_KIND_STATE_BACKUP: transfers.new_state_backup,
+    api.TRANSFER_KIND_MOVE: transfers.new_move,
+    api.TRANSFER_KIND_COPY: transfers.new_copy,
+}
 
 
 @dataclass
-class TransferMethods(ControlRequests):
+class TransferMethods(BackupTargetMethods):
     node_volumes: NodeVolumes
-    image_nodes: ImageNodes
 
-    @on_leader
-    async def CreateBackupTarget(
-        self, request: api.CreateBackupTargetRequest, caller: api.Caller
-    ) -> api.CreateBackupTargetResponse:
-        key = RequestIds(request.request_id).new()
-        if not self.is_done(request.request_id):
-            await self.manager.read(READ_TIMEOUT_S)
-            target = backup_targets.new_target(self.store, request, key)
-            await self._read_repository(target, PROBE_REPOSITORY, create=True)
-            seed = await asyncio.to_thread(backup_targets.derive_key_seed, target)
-            target.secrets.key_seed = seed
-            await self.commit(
-                caller, request.request_id, lambda: objects.create(target, caller.who)
-            )
-        created = self.written_object(api.BackupTarget, key)
-        return api.CreateBackupTargetResponse(backup_target=created)
-
-    async def ListBackupTargets(
-        self, request: api.ListBackupTargetsRequest, context: CallContext
-    ) -> api.ListBackupTargetsResponse:
-        await self.read(context)
-        rows = map(redacted, self.store.rows(api.BackupTarget))
-        return api.ListBackupTargetsResponse(backup_targets=rows)
-
-    @on_leader
-    async def RemoveBackupTarget(
-        self, request: api.RemoveBackupTargetRequest, caller: api.Caller
-    ) -> api.RemoveBackupTargetResponse:
-        key = await self.remove_object(api.BackupTarget, request, caller)
-        return api.RemoveBackupTargetResponse(backup_target_id=key)
-
-    async def ListBackups(
-        self, request: api.ListBackupsRequest, context: CallContext
-    ) -> api.ListBackupsResponse:
-        await self.read(context)
-        subject = transfers.Subject(self.store, request.volume, request.node)
-        target, repository = subject.find_origin(request.origin)
-        found = await self._read_repository(target, repository)
-        backups = [one for one in found if not request.volume or subject.source_in(one)]
-        for backup in backups:
-            backup.volumes[:] = [alias_of(self.store, name) for name in backup.volumes]
-        return api.ListBackupsResponse(backups=backups, origin=f"{target.name}/{repository}")
-
-    @on_leader
+    @slow_on_leader
     async def CreateTransfer(
         self, request: api.CreateTransferRequest, caller: api.Caller
     ) -> api.CreateTransferResponse:
-        key = RequestIds(request.request_id).new()
         if not self.is_done(request.request_id):
             await self.manager.read(READ_TIMEOUT_S)
             build = await self._prepare_builder(request)
+
+            def build_rows() -> Sequence[api.Transfer]:
+                return build(self.store, request, RequestIds(request.request_id))
+
             if request.dry_run:
-                planned = build(self.store, request, key)
-                self.check_dry_run(caller, objects.create(planned, caller.who))
-                return api.CreateTransferResponse(transfer=_view_of(self.store, planned))
-            await self.commit(
-                caller,
-                request.request_id,
-                lambda: objects.create(build(self.store, request, key), caller.who),
-            )
-        created = self.written_object(api.Transfer, key)
-        return api.CreateTransferResponse(transfer=_view_of(self.store, created))
+                planned = build_rows()
+                self.check_dry_run(caller, _create_all(planned, caller))
+                return self._describe_parts(planned)
+            await self.commit(caller, request.request_id, lambda: _create_all(build_rows(), caller))
+        return self._describe_parts(parts_of(self.store, RequestIds(request.request_id).new()))
+
+    def _describe_parts(self, rows: Sequence[api.Transfer]) -> api.CreateTransferResponse:
+        ordered = sorted(rows, key=lambda row: row.id != row.set_id) or [api.Transfer()]
+        views = [_view_of(self.store, row) for row in ordered]
+        return api.CreateTransferResponse(transfer=views[0], parts=views)
 
     async def ListTransfers(
         self, request: api.ListTransfersRequest, context: CallContext
@@ -123,38 +91,28 @@ class TransferMethods(ControlRequests):
 
     async def _prepare_builder(self, request: api.CreateTransferRequest) -> _Builder:
         """Ask the nodes or the repository for what the request refers to."""
-        if request.kind == api.TRANSFER_KIND_BACKUP:
-            return transfers.new_backup
-        if request.kind == api.TRANSFER_KIND_MOVE:
-            return transfers.new_move
-        if request.kind == api.TRANSFER_KIND_COPY:
-            return transfers.new_copy
-        if request.kind != api.TRANSFER_KIND_RESTORE:
+        is_restore = request.kind == api.TRANSFER_KIND_RESTORE
+        if request.stack and request.kind == api.TRANSFER_KIND_BACKUP:
+            return stack_backups.new_stack_backup
+        if request.stack and is_restore and request.undo:
+            return partial(stack_restores.new_stack_undo, found=await self._list_kept())
+        if request.stack and is_restore:
+            found = await self._read_stack(request.stack, request.origin)
+            return partial(stack_restores.new_stack_restore, found=found)
+        if request.stack or not (is_restore or request.kind in _NEW_ROW_BY_KIND):
             raise FailedPrecondition("This manager doesn't know that kind of transfer.")
-        if request.kept_id:
-            answers = await self.node_volumes.list()
-            kept = [folder for answer in answers.values() for folder in answer.kept]
-            return partial(transfers.new_restore_of_kept, found=kept)
-        subject = transfers.Subject(self.store, request.volume, request.node)
-        found = await self._read_repository(*subject.find_origin(request.origin))
-        return partial(transfers.new_restore, found=found)
+        if not is_restore:
+            new_row = _NEW_ROW_BY_KIND[request.kind]
+        elif request.kept_id:
+            new_row = partial(transfers.new_restore_of_kept, found=await self._list_kept())
+        else:
+            subject = transfers.Subject(self.store, request.volume, request.node)
+            listed = await self._read_repository(*subject.find_origin(request.origin))
+            new_row = partial(transfers.new_restore, found=listed)
+        return lambda view, request, ids: [new_row(view, request, ids.new())]
 
-    async def _read_repository(
-        self, target: api.BackupTarget, name: str, *, create: bool = False
-    ) -> list[api.VolumeBackup]:
-        node = self.store.node(target.node_id)
-        if target.node_id and (node is None or is_down(node)):
-            raise FailedPrecondition(
-                f"The target {target.name} is on {target.location}, which is down or was removed."
-            )
-        repository = open_as_owner(self.store, target, name)
-        request = api.ReadRepositoryRequest(repository=repository, create=create)
-        try:
-            async with self.image_nodes.local_channel() as channel:
-                answer = await VolumeNodeStub(channel).ReadRepository(request, timeout=_READ_S)
-        except grpc.aio.AioRpcError as error:
-            raise FailedPrecondition(f"On {self.manager.hostname}: {error.details()}") from None
-        return list(answer.backups)
+    async def _list_kept(self) -> list[api.KeptFolder]:
+        return [one for answer in (await self.node_volumes.list()).values() for one in answer.kept]
 
     async def _add_progress(self, views: list[api.TransferView]) -> None:
         node_ids = {node_id for view in views for node_id in used_node_ids(view.transfer)}
@@ -165,6 +123,10 @@ class TransferMethods(ControlRequests):
                 for progress in by_node.get(node_id, ()):
                     if progress.transfer_id == view.transfer.id:
                         view.progress.CopyFrom(progress)
+
+
+def _create_all(rows: Sequence[api.Transfer], caller: api.Caller) -> api.Transaction:
+    return api.Transaction(who=caller.who, changes=[api.Change(create=wrap(row)) for row in rows])
 
 
 def _age_order(transfer: api.Transfer) -> tuple[int, str]:
@@ -192,4 +154,15 @@ def _view_of(view: View, transfer: api.Transfer) -> api.TransferView:
         ],
         node_down=bool(node_id) and is_down(view.node(node_id)),
         waits_for=waits_for(view, transfer),
+        left_out=_list_left_out(view, transfer, group),
+        kept_id=kept_id_of(transfer.id, node_id) if is_restore and is_in_place(transfer) else "",
     )
+
+
+def _list_left_out(view: View, transfer: api.Transfer, group: Group) -> list[str]:
+    """Return the folders that a backup lacks. A set's first part names those of the stack."""
+    if transfer.kind != api.TRANSFER_KIND_BACKUP or transfer.backup.part.number > 1:
+        return []
+    services = view.services_of_stack(transfer.stack) or [one.service for one in group.replicas]
+    specs = filterfalse(is_excluded, (view.current_spec(service.id) for service in services))
+    return sorted({path for spec in specs for path in left_out_folders(spec)})

@@ -1,5 +1,6 @@
 """Control API methods for volumes."""
 
+import time
 from collections import defaultdict
 from dataclasses import dataclass
 
@@ -47,8 +48,9 @@ class VolumeMethods(ControlRequests):
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: hostname_of(node) for node in store.nodes()}
         listed = {node_id: answer.volumes for node_id, answer in found.items()}
+        recorded = volumes.with_records(store, listed, time.time_ns())
         answer = api.ListVolumesResponse(
-            volumes=volumes.with_definitions(store, volumes.with_records(store, listed)),
+            volumes=volumes.with_definitions(store, recorded),
             kept=[folder for answer in found.values() for folder in answer.kept],
             missing_nodes=[hostnames[key] for key in hostnames if key not in found],
         )

@@ -67,6 +67,8 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
             details = f"started: {', '.join(request.settings.names) or 'an image without a name'}"
         case api.RemoveVolumesRequest(dry_run=False):
             details = ", ".join(place.name for place in (*request.volumes, *request.kept))
+        case api.PruneBackupsRequest(dry_run=False):
+            details = f"{request.origin}: {', '.join(request.series) or 'all ended series'}"
         case api.BackupRequest():
             details = "the cluster's state and keys"
         case api.JoinTokensRequest(rotate_worker=False, rotate_manager=False):

@@ -92,7 +92,7 @@ def stack_of_row(view: View, row: StoreObject) -> str:
         case api.Volume() | api.VolumeRecord():
             return stack_of_volume(view, row.name)
         case api.Transfer():
-            return _common_stack(stack_of_volume(view, name) for name in row.volumes)
+            return row.stack or _common_stack(stack_of_volume(view, one) for one in row.volumes)
         case api.Image():
             return _common_stack(stack_of_image_name(view, name) for name in row.names)
         case api.Release():

@@ -155,6 +155,8 @@ class Route:
 
     forwarded: bool
     deadline: float
+    # The leader gets this much more time for a request that keeps it busy.
+    work_s: float = 0.0
 
     def next_step(self, *, leads: bool, leader: int, myself: int, now: float) -> Step:
         """Decide whether to handle the request, forward it or wait for a leader.
@@ -167,7 +169,8 @@ class Route:
         if self.forwarded or leader in (0, myself):
             # Leadership is changing. The manager that first received the request will retry it.
             return NoLeader()
-        return ForwardToLeader(leader, max(LEADER_POLL_S, min(_CALL_S, self.deadline - now)))
+        timeout_s = max(LEADER_POLL_S, min(_CALL_S, self.deadline - now))
+        return ForwardToLeader(leader, timeout_s + self.work_s)
 
     def should_retry(self, now: float) -> bool:
         """Return True if this manager should retry a request whose outcome is unknown."""

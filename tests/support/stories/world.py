@@ -210,7 +210,7 @@ class _Channel:
     async def propose(self, transaction: api.Transaction) -> api.Result:
         return self._world.commit(transaction)
 
-    async def on_leader(self, context, request, handler, *_):
+    async def on_leader(self, context, request, handler, *_, **__):
         return await handler(request, context.caller)
 
     # NodeVolumes

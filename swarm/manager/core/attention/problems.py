@@ -16,9 +16,10 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import marks, records
-from swarm.manager.core.volumes.anonymous import alias_of, describe_data
-from swarm.manager.core.volumes.groups import backup_target_of, data_of_service, group_of
+from swarm.manager.core.volumes.coverage import judge_service_coverage, judge_state_coverage
+from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.policy import default_target, labelled_target, target_name_of
 from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
@@ -30,7 +31,7 @@ from swarm.model.roots import is_rotating
 from swarm.model.schedules import describe_failed_run, describe_left_out, is_idle
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import is_desired_running, is_terminal, runs_unhealthy, slot_key, why_ended
-from swarm.model.transfers import describe_backup, describe_transfer, has_ended, is_copy, kind_name
+from swarm.model.transfers import describe_transfer, has_ended, is_backup, is_copy, kind_name
 from swarm.model.units import (
     NS_PER_HOUR,
     NS_PER_MINUTE,
@@ -75,6 +76,7 @@ def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[a
 
 def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
     found = [*_examine_quorum(view), *_examine_rotation(view), *_examine_tokens(view, now_ns)]
+    found += _examine_state_backups(view, now_ns)
     return _about("cluster", "", "cluster", found)
 
 
@@ -87,7 +89,11 @@ def problems_of_transfers(view: View, volume: str, now_ns: int) -> list[api.Prob
     found: list[api.Problem] = []
     for row in latest.values():
         group = group_of(view, row.volumes, row.node_id)
-        problem = _examine_transfer(row, now_ns, is_labelled=group.backed_up_by is not None)
+        # The cluster's state is backed up like a service without labels.
+        is_state = row.kind == api.TRANSFER_KIND_STATE_BACKUP
+        spec = api.ServiceSpec() if is_state else group.lead and group.lead.spec
+        is_planned = spec is not None and bool(target_name_of(view, spec))
+        problem = _examine_transfer(row, now_ns, is_planned=is_planned)
         if problem is None:
             continue
         kind = problem.id
@@ -273,49 +279,46 @@ def _examine_disputes(view: View, service: api.Service) -> Iterator[api.Problem]
 
 
 def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:
-    """Yield the reasons why the service's data isn't backed up as its labels say, worst first."""
-    target = backup_target_of(view.current_spec(service.id))
-    if not target:
-        return
-    found = view.get_by_name(api.BackupTarget, target)
-    if found is None:
-        text = (
-            f"Nothing is backed up, because the target {target} doesn't exist. Add it with "
-            "`swarmctl backup-target add`."
-        )
-        yield _warning("backup", text, SERVICE_PATIENCE_NS)
-    rows = data_of_service(view, service)
-    for row in (row for row in rows if row.backup.error):
-        text = (
-            f"The backup of {describe_data(view, row.name)} failed. "
-            f"{row.backup.error.rstrip('.')}. It has {describe_backup(row.backup, now_ns)}."
-        )
-        yield _problem("backup", text, 0, row.backup.attempted_at_ns)
-    for row in (row for row in rows if found is not None and row.node_id == found.node_id):
-        text = (
-            f"The {describe_data(view, row.name)} can't be backed up, because the target {target} "
-            f"is on the same node. Run `swarmctl volume move {alias_of(view, row.name)}`"
-        )
-        yield _warning("backup", text, SERVICE_PATIENCE_NS)
-    for row in (row for row in rows if row.backup.warning):
-        volume = describe_data(view, row.name)
-        text = f"The {volume} was backed up, with a warning: {row.backup.warning}"
-        yield _warning("backup", text, 0, row.backup.attempted_at_ns)
-    if not rows and view.running_tasks(service.id):
+    """Yield the worst reason why the service's data isn't backed up as planned."""
+    judged = judge_service_coverage(view, service, now_ns)
+    yield from _describe_worst(one for one in judged if one.service_name == service.name)
+    is_labelled = labelled_target(view.current_spec(service.id))
+    has_data = any(one.planned_target for one in judged)
+    if is_labelled and not has_data and view.running_tasks(service.id):
         text = "Nothing is backed up, because this service writes to no volume on its node's disk"
         yield _warning("backup", text, SERVICE_PATIENCE_NS)
 
 
+def _examine_state_backups(view: View, now_ns: int) -> Iterator[api.Problem]:
+    yield from _describe_worst([judge_state_coverage(view, now_ns)])
+    undecided = (row.name for row in view.rows(api.BackupTarget) if not row.HasField("is_default"))
+    if default_target(view) is None and (name := min(undecided, default="")):
+        text = (
+            "All volumes and the cluster's state can now be backed up every night, without labels. "
+            f"To begin, run `swarmctl backup-target update --default {name}`. To keep only the "
+            "labels, run it with --default=false."
+        )
+        yield _warning("default-target", text)
+
+
+def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
+    worst = min((one for one in judged if one.problem), key=lambda c: c.is_warning, default=None)
+    if worst is not None:
+        # A user who deploys before adding the target, or moves a volume, needs no message.
+        patience_ns = SERVICE_PATIENCE_NS if worst.is_warning else 0
+        yield (_warning if worst.is_warning else _problem)("backup", worst.problem, patience_ns)
+
+
 def _examine_transfer(
-    transfer: api.Transfer, now_ns: int, *, is_labelled: bool
+    transfer: api.Transfer, now_ns: int, *, is_planned: bool
 ) -> api.Problem | None:
     kind, what = kind_name(transfer), describe_transfer(transfer)
     if not has_ended(transfer):
         age_ns = now_ns - transfer.meta.created_at_ns
         text = f"The {what} began {human_duration(age_ns).lower()} ago, and hasn't ended"
         return _warning(f"slow-{kind}", text) if age_ns > _TRANSFER_PATIENCE_NS else None
-    # A service with backup labels has its own problem, which lasts until a backup succeeds.
-    is_reported = is_labelled and transfer.kind == api.TRANSFER_KIND_BACKUP
+    # Data with planned backups has its own problem, which lasts until a backup succeeds.
+    is_reported = is_planned and is_backup(transfer)
     # A user waits for each copy, and a mistyped folder must not alarm anybody else.
     if not transfer.error or transfer.cancelled or is_reported or is_copy(transfer):
         return None

@@ -10,6 +10,7 @@ from swarm.manager.core.criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import by_writing_service
+from swarm.manager.core.volumes.policy import is_reconfigured
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
 
@@ -88,17 +89,24 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
             yield from ((api.TABLE_NODE, row.id), _CLUSTER)
             if not isinstance(change.old, api.Node) or is_down(change.old) != is_down(row):
                 yield from ((api.TABLE_SERVICE, t.service_id) for t in view.tasks_of_node(row.id))
+            if change.new is None and any(t.node_id == row.id for t in view.rows(api.BackupTarget)):
+                yield from _list_services(view)
         case api.VolumeRecord():
             services = filter(None, map(view.service_by_name, by_writing_service(row)))
             yield from ((api.TABLE_SERVICE, service.id) for service in services)
         case api.Transfer():
             yield api.TABLE_TRANSFER, row.volumes[0]
         case api.BackupTarget():
-            yield from ((api.TABLE_SERVICE, service.id) for service in view.services())
+            yield _CLUSTER
+            yield from _list_services(view) if is_reconfigured(change) else ()
         case api.Cluster() | api.Member():
             yield _CLUSTER
         case _:
             pass
+
+
+def _list_services(view: View) -> Iterator[_Subject]:
+    return ((api.TABLE_SERVICE, service.id) for service in view.services())
 
 
 def _examine(view: View, subject: _Subject, now_ns: int) -> list[api.Problem]:

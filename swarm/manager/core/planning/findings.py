@@ -20,7 +20,7 @@ from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
-from swarm.manager.core.volumes.groups import backup_target_of
+from swarm.manager.core.volumes.policy import target_name_of
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.networks import fixed_addresses_of
@@ -153,7 +153,7 @@ class Aftermath:
     def _advise_on_backup(self, task: api.Task, record: api.VolumeRecord) -> str:
         if is_folder(record.name):
             return f"Keep the data on a file server, or in a volume with backups, or {_ACCEPT}."
-        is_labelled = backup_target_of(self.before.current_spec(task.service_id))
+        is_labelled = target_name_of(self.before, self.before.current_spec(task.service_id))
         if is_labelled and not record.backup.HasField("last"):
             name = alias_of(self.before, record.name)
             return f"It has no backup yet. Run `swarmctl volume backup {name}`, and then {_ACCEPT}."

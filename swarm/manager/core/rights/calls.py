@@ -30,6 +30,7 @@ from swarm.manager.core.store import StoreObject, View, noun_of
 from swarm.manager.core.validate import images, objects, resolve, transfers
 from swarm.manager.core.validate.copy_sources import find_source
 from swarm.manager.core.validate.registry import is_own, without_address
+from swarm.manager.core.validate.stack_backups import find_origins
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.manager.core.volumes.records import get_record
 from swarm.model.isolation import confines_nothing
@@ -171,6 +172,9 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
             yield _Named(request.stack, f"change stack {request.stack}")
         case api.StackHistoryRequest():
             yield _Named(request.name, f"read stack {request.name}")
+        case api.CreateTransferRequest(stack=name) | api.ListBackupsRequest(stack=name) if name:
+            for stack in filter(None, (name, getattr(request, "as_name", ""))):
+                yield _Named(stack, f"use the backups of stack {stack}")
         case api.ChooseVolumesRequest(service=name) if name:
             yield _Named(stack_of_service_name(view, name), f"change service {name}")
         case _:
@@ -304,6 +308,8 @@ def _check_options(view: View, user: api.User, request: Message) -> None:
             action = "remove kept folders"
         case api.ListProcessesRequest() if request.ps_args not in _PS_ARGUMENTS:
             raise refuse(user, "give these arguments to ps", "Use none, -ef or aux.")
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP):
+            action = "back up the cluster's state"
         case api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY):
             # A volume that the cluster hasn't placed may be bound to any folder of its node.
             if get_record(view, *find_source(view, request.volume)) is None:
@@ -313,6 +319,9 @@ def _check_options(view: View, user: api.User, request: Message) -> None:
         case api.CreateTransferRequest() | api.ListBackupsRequest():
             if request.origin:
                 action = "choose with --from where backups are read"
+            elif request.stack:
+                for origin in find_origins(view, request.stack, ""):
+                    check_repository(view, user, origin.repository)
             elif not getattr(request, "kept_id", ""):
                 subject = transfers.Subject(view, request.volume, request.node)
                 check_repository(view, user, subject.find_origin("")[1])

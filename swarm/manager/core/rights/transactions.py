@@ -35,7 +35,7 @@ from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks import owns_stack, stack_of_annotations, stack_of_name
 from swarm.model.tasks import is_terminal
 from swarm.model.units import truncate_id
-from swarm.model.volumes import describe_volume, is_anonymous_name
+from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
 
 
 def check_transaction(view: View, user: api.User, transaction: api.Transaction) -> None:
@@ -172,13 +172,16 @@ def require_no_excess(
 
 
 def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
+    # A stack's folders are those that its services mount, and these services are checked below.
+    has_folders = bool(transfer.stack) and user.spec.host_access
     for name in transfer.volumes or [""]:
-        require_stack(user, stack_of_volume(view, name), f"copy the {describe_volume(name)}")
+        if not (has_folders and is_folder(name)):
+            require_stack(user, stack_of_volume(view, name), f"copy the {describe_volume(name)}")
     if transfer.repository:
         check_repository(view, user, transfer.repository)
     for name in transfer.sources:
         # Nobody knows the service of a former anonymous volume, but its repository tells.
-        if not (is_anonymous_name(name) and transfer.repository):
+        if not ((is_anonymous_name(name) and transfer.repository) or is_folder(name)):
             action = f"restore the {describe_volume(name)}"
             require_stack(user, stack_of_volume(view, name), action)
     for replica in group_of(view, transfer.volumes, transfer.node_id).replicas:

@@ -48,10 +48,10 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.DiskItem, api.ImageBlob,
     api.KeptFolder, api.TransferProgress, api.FormerRoot, api.Usage,
     # The handlers of these answers return only what concerns the caller.
-    api.GetCallerResponse, api.AuditResponse,
+    api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse,
     # `check_call` has made sure that these parts are about the caller's own objects.
     api.ReleaseView, api.VolumeBackup, api.VolumeChoice, api.VolumeRemoval, api.ResolvedImage,
-    api.AttachOutput, api.PathStat, api.ProcessRow,
+    api.AttachOutput, api.PathStat, api.ProcessRow, api.StackBackup,
 })  # fmt: skip
 
 # These fields are shown of objects that aren't the reader's own. A message that is in neither table
@@ -93,7 +93,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     "is_abandoned size_bytes",
     api.TransferView: "transfer hostname to_hostname services progress",
     api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",
-    api.BackupTarget: "id meta name",
+    api.BackupTarget: "id meta name is_default",
     api.ClusterView: "cluster managers nodes leader_node_id",
     api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network",
     api.NodeView: "node manager volumes_to_move",

@@ -20,8 +20,11 @@ from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
+from swarm.manager.core.volumes.coverage import has_backup
+from swarm.manager.core.volumes.groups import find_lead_writer, groups_of_stack
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.docker.enum_names import PROTOCOL
+from swarm.model.stacks import stack_of
 from swarm.model.tasks import is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
 
@@ -179,10 +182,11 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     can_return = any(view.node(i) for name in stuck for i in affinity.node_ids_by_volume[name])
     advice = "Bring the node back. To start" if can_return else "To start"
     instead = " instead, switch the machine off and" if can_return else ","
-    if _has_backup(view, stuck[0]):
+    rows = (records.get_record(view, stuck[0], i) for i in affinity.node_ids_by_volume[stuck[0]])
+    if saved := next((row for row in rows if row and has_backup(view, row)), None):
         return (
             f"{where}. {advice} elsewhere from the last backup{instead} run "
-            f"`swarmctl volume restore {first}`."
+            f"`swarmctl volume restore {first}`.{_offer_stack_restore(view, saved)}"
         )
     return (
         f"{where}. {advice} elsewhere without this data{instead} run "
@@ -190,8 +194,17 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     )
 
 
-def _has_backup(view: View, name: str) -> bool:
-    return any(row.backup.HasField("last") for row in records.records_named(view, name))
+def _offer_stack_restore(view: View, lost: api.VolumeRecord) -> str:
+    """Say what each kind of restore loses, if the volume's stack has data elsewhere."""
+    lead = find_lead_writer(view, lost)
+    stack = stack_of(lead.annotations.labels) if lead and lost.backup.whole_set_id else ""
+    if all(group.node.id == lost.node_id for group in groups_of_stack(view, stack)):
+        return ""
+    return (
+        " That loses only this volume's later writes, so it may not fit the stack's other data. "
+        f"`swarmctl stack restore {stack}` returns all volumes to one instant, and loses the later "
+        "writes of all."
+    )
 
 
 def _is_closed(node: api.Node) -> bool:

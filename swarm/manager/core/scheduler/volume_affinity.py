@@ -29,7 +29,7 @@ from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
 from swarm.manager.core.scheduler.sample import take_sample
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import anonymous, holds, marks, records
-from swarm.manager.core.volumes.groups import backup_target_of
+from swarm.manager.core.volumes.policy import labelled_target, target_name_of
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.autoscaling import most_replicas
 from swarm.model.modes import is_per_node
@@ -105,7 +105,8 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
             search.locate_source(source)
     search.locate_own(anonymous.mounted_by(view, task))
     affinity = search.affinity
-    target = view.get_by_name(api.BackupTarget, backup_target_of(search.spec))
+    name = target_name_of(view, search.spec) if demand.volumes else labelled_target(search.spec)
+    target = view.get_by_name(api.BackupTarget, name)
     if target is not None and not affinity.preferred_node_ids and len(nodes) > 1:
         affinity.avoided_node_id = target.node_id
     has_preference = affinity.preferred_node_ids or affinity.avoided_node_id

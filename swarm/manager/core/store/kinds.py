@@ -220,6 +220,11 @@ def by_transferred_volume(transfer: api.Transfer) -> Sequence[str]:
     return transfer.volumes
 
 
+def by_set(transfer: api.Transfer) -> tuple[str]:
+    """Index a transfer under its set. One that isn't a part of a stack's is a set by itself."""
+    return (transfer.set_id or transfer.id,)
+
+
 def by_phase(transfer: api.Transfer) -> tuple[int]:
     return (transfer.phase,)
 
@@ -344,7 +349,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Transfer,
         api.TABLE_TRANSFER,
-        indexes=[by_transferred_volume, by_phase, by_involved_node, by_repository],
+        indexes=[by_transferred_volume, by_set, by_phase, by_involved_node, by_repository],
     ),
     Kind(
         api.User,

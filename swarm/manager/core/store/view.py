@@ -20,6 +20,7 @@ from swarm.manager.core.store.kinds import (
     by_revision,
     by_role,
     by_stack,
+    by_stack_label,
     by_used_object,
 )
 from swarm.manager.core.store.objects import hostname_of, revision_id
@@ -203,6 +204,12 @@ class View(ABC):
         cluster = self.cluster()
         return cluster.incarnation if cluster is not None else 0
 
+    @property
+    def is_rehearsal(self) -> bool:
+        """True if the cluster is a restored copy that must leave the living one alone."""
+        cluster = self.cluster()
+        return cluster is not None and cluster.is_rehearsal
+
     def manager_nodes(self) -> Collection[api.Node]:
         return self.find(api.Node, by_role, api.NODE_ROLE_MANAGER)
 
@@ -223,6 +230,13 @@ class View(ABC):
             service = self.service(row.service_id)
             if service is not None and service.revision == row.revision:
                 yield service
+
+    def services_of_stack(self, stack: str) -> list[api.Service]:
+        """Return the services that carry the stack's label."""
+        revisions = self.find(api.ServiceRevision, by_stack_label, stack) if stack else ()
+        labelled = {(row.service_id, row.revision) for row in revisions}
+        services = map(self.service, dict.fromkeys(row.service_id for row in revisions))
+        return [row for row in services if row is not None and (row.id, row.revision) in labelled]
 
     def releases_of(self, stack: str) -> list[api.Release]:
         """Return the stack's stored releases, oldest first."""

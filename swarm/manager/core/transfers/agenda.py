@@ -14,23 +14,25 @@ from swarm.manager.core.store.kinds import (
     by_owner,
     by_phase,
     by_repository,
+    by_set,
     by_writing_service,
 )
 from swarm.manager.core.transfers import backups, drains, expiry, phases
-from swarm.manager.core.volumes.groups import backup_target_of
 from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.policy import is_reconfigured
 from swarm.manager.core.volumes.records import record_id
 from swarm.model.timers import Wakeups
-from swarm.model.transfers import is_running
+from swarm.model.transfers import is_backup, is_running
 
 # Groups and cron expressions are slow to work out, and many backups are due at the same time.
 _DECISIONS_PER_PASS = 20
 
 
 class Agenda(Controller):
-    """Its items are transfers, volume records that may expire or need a backup, and draining nodes.
+    """Its items are sets of transfers, volume records, backup targets and draining nodes.
 
-    Its timers follow the wall clock.
+    A record may expire or need a backup, and a target may need one of the cluster's state. The
+    timers follow the wall clock.
     """
 
     def __init__(self) -> None:
@@ -41,6 +43,7 @@ class Agenda(Controller):
 
     def start(self, view: View) -> None:
         self._mark_transfers(view.rows(api.Transfer))
+        self._mark_targets(view)
         rows = view.rows(api.VolumeRecord)
         self._mark_records(r for r in rows if r.service_id and view.service(r.service_id) is None)
 
@@ -74,6 +77,8 @@ class Agenda(Controller):
                 self._mark_waiting(view)
             case api.BackupTarget():
                 self._mark_transfers(t for t in view.rows(api.Transfer) if t.target_id == row.id)
+                self._mark_targets(view)
+                self._mark_records(view.rows(api.VolumeRecord) if is_reconfigured(change) else ())
             case _:
                 pass
 
@@ -82,6 +87,8 @@ class Agenda(Controller):
             self._track_transfer(row, view)
         elif isinstance(row, api.VolumeRecord):
             self._mark_records([row])
+        elif isinstance(row, api.BackupTarget):
+            self._mark_targets(view)
 
     def _track_transfer(self, transfer: api.Transfer, view: View) -> None:
         self._mark_transfers([transfer])
@@ -91,6 +98,8 @@ class Agenda(Controller):
             self._dirty |= {(api.TABLE_VOLUME_RECORD, key): None for key in keys}
         for key in by_repository(transfer):
             self._mark_transfers(filter(is_running, view.find(api.Transfer, by_repository, key)))
+        if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
+            self._mark_targets(view)
         if transfer.target_id and transfer.phase > api.TRANSFER_PHASE_PREPARING:
             self._mark_waiting(view)  # A manager or the repository may be free now.
 
@@ -111,8 +120,11 @@ class Agenda(Controller):
                     self._timers.set(item, _decide_on(ctx, *item))
 
     def _track_service(self, service: api.Service, view: View) -> None:
-        if backup_target_of(view.current_spec(service.id)):
-            self._mark_records(view.find(api.VolumeRecord, by_writing_service, service.name))
+        self._mark_records(view.find(api.VolumeRecord, by_writing_service, service.name))
+
+    def _mark_targets(self, view: View) -> None:
+        rows = view.rows(api.BackupTarget)
+        self._dirty |= {(api.TABLE_BACKUP_TARGET, row.id): None for row in rows}
 
     def _mark_records(self, rows: Iterable[api.VolumeRecord]) -> None:
         self._dirty |= {(api.TABLE_VOLUME_RECORD, row.id): None for row in rows}
@@ -127,13 +139,15 @@ class Agenda(Controller):
 
     def _mark_transfers(self, transfers: Iterable[api.Transfer]) -> None:
         # Users wait for restores and moves, so these get a free turn before the backups do.
-        for row in sorted(transfers, key=lambda row: row.kind == api.TRANSFER_KIND_BACKUP):
-            self._dirty_transfers[api.TABLE_TRANSFER, row.id] = None
+        for row in sorted(transfers, key=is_backup):
+            self._dirty_transfers[api.TABLE_TRANSFER, *by_set(row)] = None
 
 
 def _decide_on(ctx: PassContext, table: api.Table.ValueType, key: str) -> int | None:
     if table == api.TABLE_TRANSFER:
-        return phases.advance_transfer(ctx, key)
+        return phases.advance_set(ctx, key)
+    if table == api.TABLE_BACKUP_TARGET:
+        return backups.start_state_backup_if_due(ctx, key)
     if table == api.TABLE_NODE:
         return drains.move_next_group(ctx, key)
     return expiry.advance_expiry(ctx, key) or backups.start_if_due(ctx, key)

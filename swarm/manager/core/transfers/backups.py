@@ -1,20 +1,29 @@
-"""Start the backups that the services' labels ask for, and say where a group's backups go."""
+"""Start the backups that are due, and build the rows of backups."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import islice
+
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_phase
 from swarm.manager.core.transfers.turns import waits_for
 from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, has_data_to_copy
-from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.coverage import is_current, policy_of_data
+from swarm.manager.core.volumes.groups import Group, find_lead_writer, group_of, groups_of_stack
+from swarm.manager.core.volumes.holds import find_transfers, transfers_of
+from swarm.manager.core.volumes.policy import default_target, is_excluded, policy_of, target_name_of
 from swarm.model.cron import next_time_ns
-from swarm.model.settings import BACKUP_SCHEDULE
+from swarm.model.limits import SET_PARTS_MAX
+from swarm.model.messages import copy_with
+from swarm.model.stacks import stack_of
+from swarm.model.transfers import STATE_REPOSITORY, has_ended, is_backup
 from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
-# A failed backup may have paused its tasks, so it isn't repeated more often than this.
+# A failed backup may have paused its tasks, so it isn't repeated more often than this. A backup
+# that is due also waits this long for others that it should follow or join.
 RETRY_NS = NS_PER_HOUR
 # All waiting transfers are examined whenever a turn ends. So further backups wait without a row.
 _WAITING_MAX = 10
@@ -24,71 +33,192 @@ _CLOCK_AHEAD_MAX_NS = 24 * NS_PER_HOUR
 
 
 def start_if_due(ctx: PassContext, record_id: str) -> int | None:
-    """Start a backup of the volume's group if its time has come. Otherwise return that time."""
-    view = ctx.draft
+    """Start a backup of the volume's group or stack if its time has come, or return that time."""
+    view, now_ns = ctx.draft, ctx.now_ns
     record = view.get(api.VolumeRecord, record_id)
-    if record is None or not _has_labelled_writer(view, record):
+    if record is None or view.has_changed(record) or not _follows_plan(ctx, record):
         return None
     group = group_of(view, [record.name], record.node_id)
-    replica = group.backed_up_by
-    if replica is None or not has_data_to_copy(view, record):
-        return None
-    due_ns = _due_at_ns(record, BACKUP_SCHEDULE.value_in(replica.spec), ctx.now_ns)
-    if due_ns is None or due_ns > ctx.now_ns:
+    schedule = _schedule_of(view, group)
+    due_ns = _due_at_ns(record.backup, schedule, now_ns)
+    if due_ns is None or due_ns > now_ns:
         return due_ns
-    if any(find_transfers(one, group.volumes, record.node_id) for one in (view, view.base)):
+    if _is_busy(ctx, group):
         return None
-    # If the target is missing or the node is down, the transfer fails and so reports it.
-    target = view.get_by_name(api.BackupTarget, backup_target_of(replica.spec))
-    transfer = new_backup(view, ctx.ids.new(), group, record, target or api.BackupTarget())
+    # A retry pauses only the tasks of the part that has failed.
+    is_retry = _next_time_ns(record.backup, schedule, now_ns) > now_ns
+    stack = stack_of(group.lead.spec.annotations.labels) if group.lead and not is_retry else ""
+    parts = _find_due_parts(view, stack, group, now_ns)
+    if any(_is_busy(ctx, part) for part in parts):
+        if now_ns < due_ns + RETRY_NS:
+            return now_ns + _DEFER_NS
+        parts = []
+    # If a target is missing or a node is down, the transfer fails and so reports it.
+    rows = [new_backup(view, ctx.ids.new(), one, _target_of(view, one)) for one in parts or [group]]
     waiting = view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_WAITING)
-    if len(waiting) >= _WAITING_MAX and waits_for(view, transfer):
-        return ctx.now_ns + _DEFER_NS
-    view.create(transfer)
+    if len(waiting) >= _WAITING_MAX and any(waits_for(view, row) for row in rows):
+        return now_ns + _DEFER_NS
+    with view.group(("transfer", rows[0].id)):
+        for row in as_stack_backup(view, stack, rows) if parts else rows:
+            view.create(row)
     return None
 
 
-def new_backup(
-    view: View, key: str, group: Group, record: api.VolumeRecord, target: api.BackupTarget
+def _follows_plan(ctx: PassContext, record: api.VolumeRecord) -> bool:
+    """Return True if the data is to be backed up. If that is news, record it and return False."""
+    view, spec = ctx.draft, find_lead_writer(ctx.draft, record)
+    is_planned = policy_of_data(view, record, spec) is not None and not view.is_rehearsal
+    planned_at_ns = record.backup.planned_at_ns
+    if is_planned and planned_at_ns:
+        return True
+    if is_planned or (planned_at_ns and spec is not None and is_excluded(spec)):
+        changed = copy_with(record)
+        changed.backup.planned_at_ns = ctx.now_ns if is_planned else 0
+        view.replace(changed)
+    return False
+
+
+def _find_due_parts(view: View, stack: str, due: Group, now_ns: int) -> list[Group]:
+    """Return the stack's scheduled groups if all are due together with this one, or else none."""
+    groups = list(islice(groups_of_stack(view, stack), SET_PARTS_MAX + 1))
+    parts: list[Group] = []
+    for group in groups if len(groups) <= SET_PARTS_MAX else ():
+        if schedule := _schedule_of(view, group):
+            # Parts end at different times, so the same schedule doesn't give the same due time.
+            is_due = schedule == _schedule_of(view, due) or any(
+                _next_time_ns(status, schedule, now_ns) <= now_ns
+                for status in _statuses_of(view, group)
+            )
+            if not is_due:
+                return []
+            parts.append(group)
+    return parts if due in parts else []
+
+
+def start_state_backup_if_due(ctx: PassContext, target_id: str) -> int | None:
+    """Back up the cluster's state if its time has come. Otherwise return when to look again."""
+    view, now_ns = ctx.draft, ctx.now_ns
+    target, policy = default_target(view), policy_of(view, api.ServiceSpec())
+    if target is None or policy is None or target.id != target_id or view.is_rehearsal:
+        return None
+    if view.has_changed(target) or not all(map(has_ended, transfers_of(view, STATE_REPOSITORY))):
+        return None
+    if not target.state_backup.planned_at_ns:
+        changed = copy_with(target)
+        changed.state_backup.planned_at_ns = now_ns
+        view.replace(changed)
+        return None
+    due_ns = _due_at_ns(target.state_backup, policy.schedule, now_ns)
+    if due_ns is None:
+        return None
+    # The state comes after the volumes, so that its records name their newest backups.
+    if now_ns < due_ns + _DEFER_NS and not _is_clock_wrong(target.state_backup, now_ns):
+        return due_ns + _DEFER_NS
+    others = (row for row in view.rows(api.Transfer) if is_backup(row) and not has_ended(row))
+    if now_ns < due_ns + RETRY_NS and next(others, None) is not None:
+        return now_ns + _DEFER_NS
+    view.create(new_state_backup(view, ctx.ids.new(), target))
+    return None
+
+
+def new_backup(view: View, key: str, group: Group, target: api.BackupTarget) -> api.Transfer:
+    row = _new_row(view, key, target, group.volumes, _statuses_of(view, group))
+    row.kind, row.node_id = api.TRANSFER_KIND_BACKUP, group.node.id
+    row.repository = repository_of(view, group)
+    return row
+
+
+def new_state_backup(view: View, key: str, target: api.BackupTarget) -> api.Transfer:
+    row = _new_row(view, key, target, [STATE_REPOSITORY], [target.state_backup])
+    row.kind, row.repository = api.TRANSFER_KIND_STATE_BACKUP, STATE_REPOSITORY
+    ids = [member.node_id for member in view.voters()]
+    # A manager that stores the target itself is the last choice.
+    ids.sort(key=lambda node_id: (is_down(view.node(node_id)), node_id == target.node_id))
+    row.node_id = next(iter(ids), "")
+    return row
+
+
+def _new_row(
+    view: View,
+    key: str,
+    target: api.BackupTarget,
+    names: Sequence[str],
+    statuses: Sequence[api.BackupStatus],
 ) -> api.Transfer:
-    """Return the row of a backup. `record` is of one of the group's volumes."""
-    rows = (records.get_record(view, name, record.node_id) for name in group.volumes)
-    series = next((row.backup.series for row in rows if row and row.backup.series), key)
+    """Return a backup that continues a series only if it has the same data as the previous one."""
+    series = statuses[0].series
+    is_same = all(
+        status.series == series and status.last.volumes == names and is_current(view, status)
+        for status in statuses
+    )
     return api.Transfer(
         id=key,
-        kind=api.TRANSFER_KIND_BACKUP,
-        volumes=group.volumes,
-        node_id=record.node_id,
+        volumes=names,
         target_id=target.id,
         target_node_id=target.node_id,
-        repository=repository_of(group, record),
-        backup=api.VolumeBackup(series=series),
+        backup=api.VolumeBackup(series=series if is_same and series else key),
     )
 
 
-def repository_of(group: Group, record: api.VolumeRecord) -> str:
+def as_stack_backup(view: View, stack: str, rows: Sequence[api.Transfer]) -> Sequence[api.Transfer]:
+    """Make the rows of some backups the parts of one set, and return them."""
+    release = max((row.number for row in view.releases_of(stack)), default=0)
+    for number, row in enumerate(rows, 1):
+        row.set_id, row.stack = rows[0].id, stack
+        part = api.BackupPart(set_id=row.set_id, number=number, count=len(rows), release=release)
+        row.backup.part.CopyFrom(part)
+        if len(rows) > 1:
+            row.gate.SetInParent()
+    return rows
+
+
+def repository_of(view: View, group: Group) -> str:
     """Return the name of the group's repository, which is that of its service if it has one."""
-    if (replica := group.backed_up_by) is not None:
-        return replica.service.name
-    writers = [writer.service_name for writer in record.writers]
-    return record.backup.repository or [*writers, *group.service_names, record.name][0]
+    if group.lead is not None:
+        return group.lead.service.name
+    name = group.volumes[0]
+    record = records.get_record(view, name, group.node.id) or api.VolumeRecord()
+    return record.backup.repository or next((one.service_name for one in record.writers), name)
 
 
-def _has_labelled_writer(view: View, record: api.VolumeRecord) -> bool:
-    services = filter(None, (view.service_by_name(one.service_name) for one in record.writers))
-    return any(backup_target_of(view.current_spec(one.id)) for one in services)
+def _statuses_of(view: View, group: Group) -> list[api.BackupStatus]:
+    rows = (records.get_record(view, name, group.node.id) for name in group.volumes)
+    return [(row or api.VolumeRecord()).backup for row in rows]
 
 
-def _due_at_ns(record: api.VolumeRecord, expression: str, now_ns: int) -> int | None:
-    """Return the time of the next backup, or None if the schedule is `manual`.
+def _target_of(view: View, group: Group) -> api.BackupTarget:
+    name = target_name_of(view, group.lead.spec) if group.lead else ""
+    return view.get_by_name(api.BackupTarget, name) or api.BackupTarget()
 
-    Times that were missed count as one. A new or emptied volume waits for the schedule's next time,
-    so that an empty database isn't backed up just before a user restores it.
-    """
-    if not expression:
+
+def _schedule_of(view: View, group: Group) -> str:
+    policy = policy_of(view, group.lead.spec) if group.lead else None
+    return policy.schedule if policy else ""
+
+
+def _is_busy(ctx: PassContext, group: Group) -> bool:
+    views = (ctx.draft, ctx.draft.base)
+    return any(find_transfers(view, group.volumes, group.node.id) for view in views)
+
+
+def _due_at_ns(status: api.BackupStatus, schedule: str, now_ns: int) -> int | None:
+    """Return the time of the next backup or retry, or None if the schedule is `manual`."""
+    if not schedule:
         return None
-    since_ns = record.backup.attempted_at_ns or record.meta.updated_at_ns or now_ns
-    if since_ns > now_ns + _CLOCK_AHEAD_MAX_NS:
+    due_ns = _next_time_ns(status, schedule, now_ns)
+    return min(due_ns, status.attempted_at_ns + RETRY_NS) if status.error else due_ns
+
+
+def _next_time_ns(status: api.BackupStatus, schedule: str, now_ns: int) -> int:
+    """Return the schedule's first time after the latest attempt. Missed times count as one.
+
+    A new or emptied volume waits for the next time, so that an empty database isn't backed up just
+    before a user restores it.
+    """
+    if _is_clock_wrong(status, now_ns):
         return now_ns
-    due_ns = next_time_ns(expression, "UTC", since_ns)
-    return min(due_ns, since_ns + RETRY_NS) if record.backup.error else due_ns
+    return next_time_ns(schedule, "UTC", status.attempted_at_ns or status.planned_at_ns or now_ns)
+
+
+def _is_clock_wrong(status: api.BackupStatus, now_ns: int) -> bool:
+    return (status.attempted_at_ns or status.planned_at_ns) > now_ns + _CLOCK_AHEAD_MAX_NS

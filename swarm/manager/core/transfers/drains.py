@@ -10,7 +10,7 @@ from swarm.manager.core.transfers.obstacles import choose_destination
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import group_of, has_data_to_copy
 from swarm.manager.core.volumes.holds import transfers_of
-from swarm.model.transfers import has_ended
+from swarm.model.transfers import has_ended, is_backup
 from swarm.model.units import NS_PER_MINUTE
 
 _RETRY_NS = NS_PER_MINUTE
@@ -25,7 +25,7 @@ def move_next_group(ctx: PassContext, node_id: str) -> int | None:
     if not node.spec.drain.move_volumes or node.status.state != api.NODE_STATE_READY:
         return None
     for row in view.find(api.Transfer, by_involved_node, node_id):
-        if row.kind != api.TRANSFER_KIND_BACKUP and row.node_id == node_id and not has_ended(row):
+        if not is_backup(row) and row.node_id == node_id and not has_ended(row):
             return None
     retry_ns_by_name = {row.name: _retry_at_ns(view, row) for row in find_unmoved(view, node)}
     if not retry_ns_by_name:

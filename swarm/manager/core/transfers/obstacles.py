@@ -17,16 +17,14 @@ from swarm.manager.core.transfers import copies
 from swarm.manager.core.transfers.turns import find_waiting_restores
 from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.manager.core.volumes.groups import (
-    Group,
-    backup_target_of,
-    group_of,
-    mounted_by,
-)
+from swarm.manager.core.volumes.groups import Group, group_of, mounted_by
+from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.policy import target_name_of
 from swarm.model.settings import SHARED_VOLUMES
-from swarm.model.transfers import is_copy, is_in_place, is_running
-from swarm.model.volumes import writable_sources
+from swarm.model.transfers import is_backup, is_copy, is_in_place, is_running
+from swarm.model.volumes import is_folder, writable_sources
 
+REHEARSAL = "This cluster is a rehearsal, so it writes to no backup target."
 _REASONS_SHOWN = 3
 
 
@@ -46,7 +44,7 @@ def choose_destination(view: View, nodes: NodeSet, transfer: api.Transfer) -> st
     """Return the id of the best node that has room for all tasks of the group, or ""."""
     group = group_of(view, transfer.volumes, transfer.node_id)
     # A node can't be the target of its own volumes' backups.
-    names = (backup_target_of(replica.spec) for replica in group.replicas)
+    names = (target_name_of(view, replica.spec) for replica in group.replicas)
     targets = filter(None, (view.get_by_name(api.BackupTarget, name) for name in names))
     target_node_ids = {target.node_id for target in targets}
 
@@ -55,10 +53,25 @@ def choose_destination(view: View, nodes: NodeSet, transfer: api.Transfer) -> st
         return info.node.id in target_node_ids, info.is_avoided, siblings, info.total, info.number
 
     others = sorted((info for info in nodes if info.node.id != transfer.node_id), key=rank)
-    return next((one.node.id for one in others if not _why_unfit(view, nodes, group, one)), "")
+    # Two parts of a set may have volumes of the same name, for two replicas.
+    free = (one for one in others if not _has_sibling_on(view, transfer, one.node.id))
+    return next((one.node.id for one in free if not _why_unfit(view, nodes, group, one)), "")
+
+
+def _has_sibling_on(view: View, transfer: api.Transfer, node_id: str) -> bool:
+    rows = find_transfers(view, transfer.volumes, node_id) if transfer.set_id else ()
+    return any(row.set_id == transfer.set_id for row in rows)
 
 
 def _list_obstacles(view: View, nodes: NodeSet, transfer: api.Transfer) -> Iterator[str]:
+    if is_backup(transfer) and view.is_rehearsal:
+        yield REHEARSAL
+    if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
+        yield from _check_node(view, transfer.node_id, "reads the state")
+        if all(member.node_id != transfer.node_id for member in view.voters()):
+            yield f"Node {view.node_name(transfer.node_id)} is no longer a manager."
+        yield from _check_target(view, transfer)
+        return
     if is_copy(transfer):
         yield from _check_node(view, transfer.node_id, "has the data")
         yield from copies.list_obstacles(view, transfer)
@@ -100,7 +113,9 @@ def _check_source(view: View, transfer: api.Transfer) -> Iterator[str]:
 def _check_replaced(view: View, transfer: api.Transfer) -> Iterator[str]:
     """Don't restore beside the volume that tasks really use, as if it had been replaced."""
     for name in transfer.volumes:
-        used = [row for row in records.records_named(view, name) if _is_in_use(row)]
+        # Unrelated services may have folders with the same path on other nodes.
+        rows = () if is_folder(name) else records.records_named(view, name)
+        used = [row for row in rows if _is_in_use(row)]
         if used and all(row.node_id != transfer.node_id for row in used):
             yield (
                 f"Tasks use a {describe_data(view, name)} on "
@@ -125,10 +140,8 @@ def _check_target(view: View, transfer: api.Transfer) -> Iterator[str]:
             f"The target {target.name} is on {view.node_name(target.node_id)}, and would be lost "
             "together with the volume. Use another target, or run `swarmctl volume move`."
         )
-    if transfer.kind == api.TRANSFER_KIND_BACKUP and is_running(transfer):
-        for restore in find_waiting_restores(view, transfer):
-            if restore.backup.series == transfer.backup.series:
-                yield "It has given way to a restore, whose backup it could have expired."
+    if is_backup(transfer) and is_running(transfer) and any(find_waiting_restores(view, transfer)):
+        yield "It has given way to a restore, which needs the same repository."
     if transfer.phase == api.TRANSFER_PHASE_PREPARING:
         yield from _check_node(view, transfer.manager_node_id, "opens the repository")
 

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from swarm import api
-from swarm.manager.core.store import Draft
+from swarm.manager.core.store import Draft, View
 from swarm.manager.core.volumes import anonymous, records
+from swarm.manager.core.volumes.coverage import target_of_last
 from swarm.model.limits import TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
-from swarm.model.transfers import is_copy
+from swarm.model.transfers import describe_transfer, is_backup, is_copy, is_in_place, kept_id_of
 from swarm.model.units import blank_unprintable, ellipsis
 
 _BACKUP_ID_LENGTH = 64
+
+_StatusRow = api.VolumeRecord | api.BackupTarget
 
 
 def as_text(text: str) -> str:
@@ -23,12 +26,12 @@ def as_text(text: str) -> str:
 def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int) -> None:
     error = as_text(error)
     draft.replace(_ended(transfer, now_ns, error=error))
-    if transfer.kind == api.TRANSFER_KIND_BACKUP:
-        for record in _copy_records(draft, transfer):
-            record.backup.attempted_at_ns = now_ns
-            if not transfer.cancelled:
-                record.backup.error = error
-            draft.replace(record)
+    for status in _edit_statuses(draft, transfer) if is_backup(transfer) else ():
+        status.attempted_at_ns = now_ns
+        if not transfer.cancelled:
+            status.error = error
+        if transfer.damage:
+            status.damage, status.is_missing = transfer.damage, True
     may_be_installed = transfer.cancelled and transfer.phase == api.TRANSFER_PHASE_INSTALLING
     if is_copy(transfer) and may_be_installed and (node := draft.node(transfer.node_id)):
         # The tasks return to the original, so no service may start on this copy later.
@@ -39,7 +42,9 @@ def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int
 def record_backup(
     draft: Draft, transfer: api.Transfer, result: api.StepResult, now_ns: int
 ) -> None:
-    ended = _ended(transfer, now_ns, warning=as_text(result.warning), paused_ns=result.paused_ns)
+    warning, damage = as_text(result.warning), as_text(result.damage or transfer.damage)
+    ended = _ended(transfer, now_ns, paused_ns=result.paused_ns)
+    ended.warning = " ".join(filter(None, (damage, warning)))
     backup = ended.backup
     backup.id = as_text(result.backup.id[:_BACKUP_ID_LENGTH])
     backup.size_bytes = result.backup.size_bytes
@@ -47,20 +52,64 @@ def record_backup(
     backup.taken_at_ns = min(max(result.backup.taken_at_ns, transfer.meta.created_at_ns), now_ns)
     backup.volumes[:] = transfer.volumes
     backup.hostname = draft.node_name(transfer.node_id)
-    target = draft.get(api.BackupTarget, transfer.target_id) or api.BackupTarget()
+    if transfer.set_id:
+        backup.part.is_together = result.backup.part.is_together
     draft.replace(ended)
-    for record in _copy_records(draft, transfer):
-        status = api.BackupStatus(
-            series=backup.series,
-            target_name=target.name,
-            repository=transfer.repository,
-            last=backup,
-            attempted_at_ns=now_ns,
-            warning=ended.warning,
-            checked_at_ns=now_ns if result.checked else record.backup.checked_at_ns,
+    for status in _edit_statuses(draft, transfer):
+        if not status.HasField("last"):
+            status.first_at_ns = backup.taken_at_ns
+        _set_last(draft, status, ended)
+        status.series, status.incarnation = backup.series, draft.incarnation
+        status.attempted_at_ns, status.error, status.warning = now_ns, "", warning
+        # While there is damage, each check reads all data.
+        status.damage = damage or ("" if result.checked else status.damage)
+        if result.checked:
+            status.checked_at_ns = now_ns
+
+
+def record_stack_backup(draft: Draft, parts: Sequence[api.Transfer]) -> None:
+    """Record whether a set is whole, once all of its parts have ended."""
+    made = [part for part in parts if not part.error]
+    lacking = [part for part in parts if part.error or not part.backup.part.is_together]
+    if not lacking:
+        for part in parts:
+            for status in _edit_statuses(draft, part):
+                status.whole_set_id = part.set_id
+    elif made and not any(part.cancelled for part in parts):
+        stack, cause = parts[0].stack, lacking[0]
+        text = (
+            f"The backup of stack {stack} is incomplete, because the {describe_transfer(cause)} "
+            f"{'has failed' if cause.error else 'has missed the common pause'}. Make another with "
+            f"`swarmctl stack backup {stack}`."
         )
-        record.backup.CopyFrom(status)
-        draft.replace(record)
+        for status in _edit_statuses(draft, made[0]):
+            status.warning = as_text(f"{text} {status.warning}".strip())
+
+
+def list_status_rows(view: View, backup: api.Transfer) -> list[_StatusRow]:
+    """Return the rows that hold the status of what is being backed up."""
+    if backup.kind == api.TRANSFER_KIND_STATE_BACKUP:
+        return list(filter(None, [view.get(api.BackupTarget, backup.target_id)]))
+    rows = (records.get_record(view, name, backup.node_id) for name in backup.volumes)
+    return list(filter(None, rows))
+
+
+def status_in(row: _StatusRow) -> api.BackupStatus:
+    return row.state_backup if isinstance(row, api.BackupTarget) else row.backup
+
+
+def _edit_statuses(draft: Draft, backup: api.Transfer) -> Iterator[api.BackupStatus]:
+    """Yield each status of a backup's data, and write it back once the caller has changed it."""
+    for row in map(copy_with, list_status_rows(draft, backup)):
+        yield status_in(row)
+        draft.replace(row)
+
+
+def _set_last(view: View, status: api.BackupStatus, transfer: api.Transfer) -> None:
+    target = view.get(api.BackupTarget, transfer.target_id) or api.BackupTarget()
+    status.target_id, status.target_name = target.id, target.name
+    status.repository, status.is_missing = transfer.repository, False
+    status.last.CopyFrom(transfer.backup)
 
 
 def record_new_place(draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
@@ -73,8 +122,8 @@ def record_new_place(draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
     for name in transfer.volumes:
         old = records.get_record(draft, name, transfer.node_id)
         new = _succeed_record(draft, old, name, node)
-        if new.lineage and not is_move:
-            new.written_at_ns = transfer.backup.taken_at_ns
+        if not is_move:
+            _record_restore(draft, transfer, new, now_ns)
         _put_record(draft, new)
         if old is None or old.id == new.id:
             continue
@@ -82,6 +131,25 @@ def record_new_place(draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
             draft.delete(api.TABLE_VOLUME_RECORD, old.id)
         else:  # Its node may return, with data that is newer than the backup.
             draft.replace(copy_with(old, abandoned=True))
+
+
+def _record_restore(
+    view: View, restore: api.Transfer, record: api.VolumeRecord, now_ns: int
+) -> None:
+    """Begin a new series, so that the restored data expires no backup of what it replaces."""
+    status, backup = record.backup, restore.backup
+    if record.lineage:
+        record.written_at_ns = backup.taken_at_ns
+    for field in ("series", "first_at_ns", "attempted_at_ns", "planned_at_ns", "error", "warning"):
+        status.ClearField(field)
+    is_newer = target_of_last(view, status) is None or backup.taken_at_ns > status.last.taken_at_ns
+    if backup.id and is_newer and record.name in restore.sources:
+        _set_last(view, status, restore)
+        status.whole_set_id = backup.part.set_id if restore.set_id else status.whole_set_id
+    if restore.set_id:
+        record.restored.set_id, record.restored.at_ns = restore.set_id, now_ns
+        if is_in_place(restore) and records.get_record(view, record.name, record.node_id):
+            record.restored.kept_id = kept_id_of(restore.id, record.node_id)
 
 
 def record_copy(draft: Draft, transfer: api.Transfer, stopped_ids: list[str], now_ns: int) -> None:
@@ -128,8 +196,3 @@ def _succeed_record(
 
 def _ended(transfer: api.Transfer, now_ns: int, **fields: int | str) -> api.Transfer:
     return copy_with(transfer, phase=api.TRANSFER_PHASE_DONE, ended_at_ns=now_ns, **fields)
-
-
-def _copy_records(draft: Draft, transfer: api.Transfer) -> Iterator[api.VolumeRecord]:
-    rows = (records.get_record(draft, name, transfer.node_id) for name in transfer.volumes)
-    return (copy_with(row) for row in rows if row is not None)

@@ -2,6 +2,7 @@
 
 A restore or a move takes effect in one transaction, which ends the transfer and rewrites the volume
 records. Until then the records name the old data, so after any failure the tasks start on it again.
+The transfers of one stack are a set, and any other transfer is a set by itself.
 """
 
 from __future__ import annotations
@@ -10,15 +11,23 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store import Draft, View, is_down
 from swarm.manager.core.transfers import copies, outcomes, steps
-from swarm.manager.core.transfers.obstacles import find_obstacle
-from swarm.manager.core.transfers.turns import choose_manager, waits_for
+from swarm.manager.core.transfers.common_pause import advance_gates
+from swarm.manager.core.transfers.obstacles import find_obstacle, is_irrevocable
+from swarm.manager.core.transfers.turns import choose_manager, needs_preparing, parts_of, waits_for
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import find_users
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
-from swarm.model.transfers import find_result, has_ended, is_copy
+from swarm.model.transfers import (
+    describe_transfer,
+    find_result,
+    has_ended,
+    is_backup,
+    is_copy,
+    kept_id_of,
+)
 from swarm.model.units import NS_PER_HOUR
 
 _Phase = api.TransferPhase.ValueType
@@ -36,6 +45,7 @@ _ALL_PHASES = (
 # The phases before a transfer ends.
 _PHASES_BY_KIND: Mapping[int, Sequence[_Phase]] = {
     api.TRANSFER_KIND_BACKUP: _FIRST_PHASES,
+    api.TRANSFER_KIND_STATE_BACKUP: (api.TRANSFER_PHASE_WAITING, api.TRANSFER_PHASE_COPYING),
     api.TRANSFER_KIND_RESTORE: (
         *_FIRST_PHASES,
         api.TRANSFER_PHASE_STOPPING,
@@ -50,20 +60,89 @@ KEEP_NS = 24 * NS_PER_HOUR
 _HISTORY_NS = NS_PER_HOUR
 
 
-def advance_transfer(ctx: PassContext, transfer_id: str) -> int | None:
-    """Write the transfer's next change. Return when to look again, if only time must pass."""
-    transfer = ctx.draft.get(api.Transfer, transfer_id)
-    if transfer is None or ctx.draft.has_changed(transfer):
+def advance_set(ctx: PassContext, set_id: str) -> int | None:
+    """Write the next change of a set's parts. Return when to look again, if only time must pass."""
+    draft = ctx.draft
+    parts = parts_of(draft, set_id)
+    if any(map(draft.has_changed, parts)):
         return None
-    with ctx.draft.group(("transfer", transfer_id)):
-        if has_ended(transfer):
-            return _clean_up(ctx, transfer)
-        if error := _find_error(ctx, transfer):
-            outcomes.record_failure(ctx.draft, transfer, error, ctx.now_ns)
-        # Another transfer's end counts only once it is committed, but its start counts at once.
-        elif not (waits_for(ctx.draft.base, transfer) or waits_for(ctx.draft, transfer)):
-            _finish_phase(ctx, transfer)
+    with draft.group(("transfer", set_id)):
+        unended = [_note_damage(draft, part) for part in parts if not has_ended(part)]
+        if not unended:
+            return min(filter(None, [_clean_up(ctx, part) for part in parts]), default=None)
+        if is_backup(unended[0]):
+            return _advance_backups(ctx, unended)
+        _advance_together(ctx, unended)
     return None
+
+
+def _advance_backups(ctx: PassContext, parts: Sequence[api.Transfer]) -> int | None:
+    """Advance each part by itself, because one that fails must not end the others."""
+    draft = ctx.draft
+    for part in parts:
+        if error := _find_error(ctx, part):
+            outcomes.record_failure(draft, part, error, ctx.now_ns)
+        elif _may_leave_phase(draft, part):
+            _finish_phase(ctx, part)
+    if not any(map(draft.has_changed, parts)):
+        return advance_gates(ctx, parts)
+    if parts[0].set_id and all(map(has_ended, everyone := parts_of(draft, parts[0].set_id))):
+        outcomes.record_stack_backup(draft, everyone)
+    return None
+
+
+def _advance_together(ctx: PassContext, parts: Sequence[api.Transfer]) -> None:
+    """Advance the parts of a restore, a move or a copy. Either all take effect, or none."""
+    draft = ctx.draft
+    if parts[0].revert_reason:
+        for part in parts:
+            _finish_revert(ctx, part)
+        return
+    errors = ((part, _find_error(ctx, part)) for part in parts)
+    if (failure := next((one for one in errors if one[1]), None)) is not None:
+        _fail_together(ctx, parts, *failure)
+    elif early := [part for part in parts if part.phase < api.TRANSFER_PHASE_COPYING]:
+        for part in early:
+            if _may_leave_phase(draft, part):
+                _finish_phase(ctx, part)
+    elif all(_may_leave_phase(draft, part) for part in parts):
+        for part in parts:
+            _finish_phase(ctx, part)
+
+
+def _fail_together(
+    ctx: PassContext, parts: Sequence[api.Transfer], failed: api.Transfer, error: str
+) -> None:
+    for part in parts:
+        is_cause = part is failed or failed.cancelled
+        reason = error if is_cause else f"The {describe_transfer(failed)} has failed. {error}"
+        ending = copy_with(part, cancelled=failed.cancelled)
+        # The node may have replaced its data already. The tasks stay stopped until it is back.
+        if is_irrevocable(part) and len(parts) > 1:
+            ctx.draft.replace(copy_with(ending, revert_reason=outcomes.as_text(reason)))
+        else:
+            outcomes.record_failure(ctx.draft, ending, reason, ctx.now_ns)
+
+
+def _finish_revert(ctx: PassContext, part: api.Transfer) -> None:
+    draft, node = ctx.draft, ctx.draft.node(part.node_id)
+    failure = next(_failures(draft, part), "")
+    if failure or node is None or (part.cancelled and is_down(node)):
+        kept_id = kept_id_of(part.id, part.node_id)
+        text = (
+            f"The volumes may have the restored data, and the kept folder {kept_id} the old data. "
+            f"{failure} {part.revert_reason}"
+        )
+        outcomes.record_failure(draft, copy_with(part, cancelled=False), text, ctx.now_ns)
+    elif steps.collect_results(draft, part) is not None:
+        outcomes.record_failure(draft, part, part.revert_reason, ctx.now_ns)
+
+
+def _note_damage(view: View, transfer: api.Transfer) -> api.Transfer:
+    """Return the row, with a note if a node reports that the previous backup is gone."""
+    if is_backup(transfer) and any(one.is_last_missing for _, one in _results(view, transfer)):
+        return copy_with(transfer, damage="The repository no longer had the previous backup.")
+    return transfer
 
 
 def _find_error(ctx: PassContext, transfer: api.Transfer) -> str:
@@ -73,35 +152,36 @@ def _find_error(ctx: PassContext, transfer: api.Transfer) -> str:
     return find_obstacle(view, ctx.scheduler.nodes, transfer) or next(_failures(view, transfer), "")
 
 
-def _failures(view: View, transfer: api.Transfer) -> Iterator[str]:
+def _results(view: View, transfer: api.Transfer) -> Iterator[tuple[str, api.StepResult]]:
     for node_id, step in steps.steps_of(view, transfer):
-        result = find_result(view.node(node_id), step.id)
-        if result is not None and result.error:
+        if (result := find_result(view.node(node_id), step.id)) is not None:
+            yield node_id, result
+
+
+def _failures(view: View, transfer: api.Transfer) -> Iterator[str]:
+    for node_id, result in _results(view, transfer):
+        if result.error:
             yield f"On {view.node_name(node_id)}: {result.error}"
 
 
-def _collect_results(view: View, transfer: api.Transfer) -> list[api.StepResult] | None:
-    """Return the results of the phase's steps, or None while one of them is missing."""
-    awaited = [one for one in steps.steps_of(view, transfer) if not steps.is_standing(one[1])]
-    reported = (find_result(view.node(node_id), step.id) for node_id, step in awaited)
-    results = list(filter(None, reported))
-    return results if len(results) == len(awaited) else None
+def _may_leave_phase(draft: Draft, transfer: api.Transfer) -> bool:
+    # Another transfer's end counts only once it is committed, but its start counts at once.
+    return steps.collect_results(draft, transfer) is not None and not (
+        waits_for(draft.base, transfer) or waits_for(draft, transfer)
+    )
 
 
 def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
     draft = ctx.draft
-    results = _collect_results(draft, transfer)
-    if results is None:
-        return
     later = [phase for phase in _PHASES_BY_KIND[transfer.kind] if phase > transfer.phase]
     if later:
         changed = copy_with(transfer, phase=later[0])
         changed.stops_tasks = changed.phase >= api.TRANSFER_PHASE_STOPPING
-        if changed.phase == api.TRANSFER_PHASE_PREPARING and transfer.target_id:
-            changed.manager_node_id = choose_manager(draft)
+        if changed.phase == api.TRANSFER_PHASE_PREPARING and needs_preparing(transfer):
+            changed.manager_node_id = choose_manager(draft, transfer)
         draft.replace(changed)
-    elif transfer.kind == api.TRANSFER_KIND_BACKUP:
-        outcomes.record_backup(draft, transfer, results[0], ctx.now_ns)
+    elif is_backup(transfer):
+        outcomes.record_backup(draft, transfer, next(_results(draft, transfer))[1], ctx.now_ns)
     elif is_copy(transfer):
         outcomes.record_copy(draft, transfer, copies.stop_writers(ctx, transfer), ctx.now_ns)
     else:
@@ -121,7 +201,7 @@ def _clean_up(ctx: PassContext, transfer: api.Transfer) -> int | None:
     elif draft.node(transfer.node_id) is None or _is_new_copy_lost(draft, transfer):
         draft.replace(copy_with(transfer, phase=api.TRANSFER_PHASE_DONE))
     elif phase != api.TRANSFER_PHASE_KEEPING:
-        if _collect_results(draft, transfer) is not None:
+        if steps.collect_results(draft, transfer) is not None:
             draft.replace(copy_with(transfer, phase=phase + 1))
     elif ctx.now_ns < transfer.ended_at_ns + KEEP_NS:
         return transfer.ended_at_ns + KEEP_NS

@@ -10,20 +10,22 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_involved_node
+from swarm.manager.core.store.kinds import by_involved_node, by_repository
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.expiry import discard_steps
+from swarm.manager.core.transfers.outcomes import list_status_rows, status_in
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.coverage import is_current, target_of_last
 from swarm.manager.core.volumes.groups import (
     Group,
-    backup_target_of,
     find_users,
     group_of,
     mounted_by,
 )
+from swarm.manager.core.volumes.policy import policy_of
 from swarm.model import settings
 from swarm.model.stacks import anonymous_volume_labels
-from swarm.model.transfers import has_ended, is_copy
+from swarm.model.transfers import find_result, gate_report_id, has_ended, is_copy
 from swarm.model.units import NS_PER_HOUR
 
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
@@ -51,6 +53,24 @@ def steps_of_node(view: View, node_id: str) -> api.VolumeSteps:
 
 def is_standing(step: api.VolumeStep) -> bool:
     return step.WhichOneof("action") in _STANDING_ACTIONS
+
+
+def collect_results(view: View, transfer: api.Transfer) -> list[api.StepResult] | None:
+    """Return the results of the phase's steps, or None while one of them is missing."""
+    awaited = [one for one in steps_of(view, transfer) if not is_standing(one[1])]
+    reported = (find_result(view.node(node_id), step.id) for node_id, step in awaited)
+    results = list(filter(None, reported))
+    return results if len(results) == len(awaited) else None
+
+
+def find_awaited(view: View, backup: api.Transfer) -> api.BackupGate:
+    """Return the stage that a backup's step waits for. Without a report, that is FIRST_PASS."""
+    key = gate_report_id(_step_id(backup, "back_up"))
+    return (find_result(view.node(backup.node_id), key) or api.StepResult()).awaited
+
+
+def _step_id(transfer: api.Transfer, action: str) -> str:
+    return f"{transfer.id}.{transfer.phase}.{action}"
 
 
 def open_as_owner(view: View, target: api.BackupTarget, name: str) -> api.Repository:
@@ -94,6 +114,8 @@ class _Steps:
             case api.TRANSFER_PHASE_PREPARING | api.TRANSFER_PHASE_COPYING:
                 target = self.view.get(api.BackupTarget, transfer.target_id)
                 yield from self._use_repository(target) if target is not None else ()
+            case api.TRANSFER_PHASE_INSTALLING if transfer.revert_reason:
+                yield self._step(transfer.to_node_id, revert=api.RevertStep())
             case api.TRANSFER_PHASE_INSTALLING:
                 labels = [api.VolumeLabels(labels=self._labels_of(one)) for one in transfer.volumes]
                 install = api.InstallStep(
@@ -119,7 +141,7 @@ class _Steps:
 
     def _step(self, node_id: str, **action: Any) -> NodeStep:
         transfer = self.transfer
-        key = f"{transfer.id}.{transfer.phase}.{next(iter(action))}"
+        key = _step_id(transfer, next(iter(action)))
         step = api.VolumeStep(id=key, transfer_id=transfer.id, volumes=transfer.volumes, **action)
         return node_id, step
 
@@ -130,10 +152,20 @@ class _Steps:
     def _use_repository(self, target: api.BackupTarget) -> Iterator[NodeStep]:
         transfer = self.transfer
         repository = open_as_owner(self.view, target, transfer.repository)
+        if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
+            yield self._step(
+                transfer.node_id, back_up_state=self._back_up_state(target, repository)
+            )
+            return
         # Every cluster derives the same key from the same password, so keys don't pile up.
         key = hmac.digest(target.secrets.key_seed, transfer.repository.encode(), "sha256").hex()
         if transfer.phase == api.TRANSFER_PHASE_PREPARING:
             prepare = api.PrepareRepositoryStep(repository=repository, key=key)
+            prepare.use = api.REPOSITORY_USE_RESTORE
+            if transfer.kind == api.TRANSFER_KIND_BACKUP:
+                prepare.use, prepare.last_backup_id = api.REPOSITORY_USE_BACKUP, self._last_id
+            elif self.view.is_rehearsal:
+                prepare.use = api.REPOSITORY_USE_REHEARSAL
             yield self._step(transfer.manager_node_id, prepare_repository=prepare)
             return
         repository.password = key
@@ -153,9 +185,7 @@ class _Steps:
 
     def _back_up(self, target: api.BackupTarget, repository: api.Repository) -> api.BackUpStep:
         view, transfer, group = self.view, self.transfer, self._group
-        record = records.get_record(view, transfer.volumes[0], transfer.node_id)
-        checked_at_ns = record.backup.checked_at_ns if record is not None else 0
-        replica = group.replica_with_settings
+        replica = group.lead
         spec = replica.spec if replica is not None else api.ServiceSpec()
         task_ids = (
             task.id
@@ -164,18 +194,61 @@ class _Steps:
             and task.service_id == replica.service.id
             and task.status.state == task.desired_state == api.TASK_STATE_RUNNING
         )
-        # Only the target that the labels name has rules. Backups elsewhere never expire.
-        has_rules = backup_target_of(spec) == target.name
         return api.BackUpStep(
             repository=repository,
             series=transfer.backup.series,
-            keep=settings.BACKUP_KEEP.value_in(spec) if has_rules else {},
+            keep=self._keep_in(target, spec) if replica is not None else {},
             max_pause_ns=settings.SNAPSHOT_MAX_PAUSE.value_in(spec),
             before=settings.SNAPSHOT_BEFORE.value_in(spec),
             after=settings.SNAPSHOT_AFTER.value_in(spec),
             task_id=next(task_ids, ""),
-            check=transfer.meta.created_at_ns - checked_at_ns > _CHECK_PERIOD_NS,
+            check=self._needs_check,
+            check_all=self._is_damaged,
+            part=transfer.backup.part if transfer.set_id else None,
+            whole_set_id=self._statuses[0].whole_set_id,
+            gate=transfer.gate if transfer.HasField("gate") else None,
         )
+
+    def _back_up_state(
+        self, target: api.BackupTarget, repository: api.Repository
+    ) -> api.BackUpStateStep:
+        return api.BackUpStateStep(
+            repository=repository,
+            series=self.transfer.backup.series,
+            keep=self._keep_in(target, api.ServiceSpec()),
+            check=self._needs_check,
+            check_all=self._is_damaged,
+            last_backup_id=self._last_id,
+        )
+
+    def _keep_in(self, target: api.BackupTarget, spec: api.ServiceSpec) -> dict[str, int]:
+        """Return the rules for what to keep. Backups in a target that isn't planned all stay."""
+        policy = policy_of(self.view, spec)
+        return policy.keep if policy and policy.target_name == target.name else {}
+
+    @cached_property
+    def _statuses(self) -> list[api.BackupStatus]:
+        rows = list_status_rows(self.view, self.transfer)
+        return [status_in(row) for row in rows] or [api.BackupStatus()]
+
+    @property
+    def _is_damaged(self) -> bool:
+        return any(status.damage for status in self._statuses)
+
+    @property
+    def _needs_check(self) -> bool:
+        age_ns = self.transfer.meta.created_at_ns - self._statuses[0].checked_at_ns
+        return self._is_damaged or age_ns > _CHECK_PERIOD_NS
+
+    @property
+    def _last_id(self) -> str:
+        """The id of a backup that the repository must still have, or ""."""
+        for status in self._statuses:
+            target = target_of_last(self.view, status) or api.BackupTarget()
+            is_here = (target.id, status.repository) in by_repository(self.transfer)
+            if is_here and is_current(self.view, status):
+                return status.last.id
+        return ""
 
     def _fetch_images(self) -> api.FetchImagesStep:
         replicas = self._group.replicas

@@ -58,7 +58,7 @@ def services_named(view: View, request: api.EndCanariesRequest) -> list[api.Serv
     if request.WhichOneof("target") == "service":
         return [resolve.service(view, request.service)]
     stack.check_name(request.stack)
-    rows = stack.services_of(view, request.stack)
+    rows = view.services_of_stack(request.stack)
     if not rows:
         raise InvalidRequest(f"nothing found in stack: {request.stack}", ErrorCode.NOT_FOUND)
     return rows

@@ -8,7 +8,16 @@ from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.validate.visible_data import find_hidden_data, new_revisions
 from swarm.manager.core.volumes import anonymous
 from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.manager.core.volumes.groups import data_of_service
+from swarm.manager.core.volumes.policy import (
+    copied_folders,
+    is_excluded,
+    labelled_target,
+    left_out_folders,
+    policy_of,
+)
 from swarm.model.modes import is_per_node
+from swarm.model.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.units import join_names
 
 
@@ -20,6 +29,7 @@ def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
         *_describe_kept(view, transaction),
         *(text for row in revisions for text in _describe_inherited(view, row)),
         *(text for row in revisions for text in _describe_older_secrets(view, row)),
+        *(text for row in revisions for text in _describe_lost_backups(view, row)),
     ]
 
 
@@ -58,6 +68,28 @@ def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
         yield (
             f"Service {name} starts without the data in {names}, because its mode has changed. "
             "Copy the data with `swarmctl volume create --from` before it expires."
+        )
+
+
+def _describe_lost_backups(view: View, row: api.ServiceRevision) -> Iterator[str]:
+    """Yield a warning if the change ends backups, or adds a folder that they leave out."""
+    name, old = row.spec.annotations.name, view.current_spec(row.service_id)
+    service = view.service(row.service_id)
+    before = policy_of(view, old) if service else None
+    if (after := policy_of(view, row.spec)) is None:
+        is_meant = is_excluded(row.spec)
+        if service and before and (labelled_target(old) or any(data_of_service(view, service))):
+            remedy = f" Give it the label {BACKUP.label}={before.target_name} in its file too."
+            yield f"Service {name} is no longer backed up.{'' if is_meant else remedy}"
+        return
+    if before and before.schedule and not after.schedule:
+        yield f"Service {name} is no longer backed up on a schedule."
+    known = left_out_folders(old) if before else ()
+    if folders := [path for path in left_out_folders(row.spec) if path not in known]:
+        named = ",".join([*copied_folders(row.spec), *folders])
+        yield (
+            f"Service {name} writes to {join_names(folders)}, which isn't backed up. To include "
+            f"it, add the label {BACKUP_FOLDERS.label}={named}."
         )
 
 

@@ -14,6 +14,7 @@ from swarm.manager.core.validate import objects, volume_choices
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
+from swarm.manager.core.volumes.coverage import has_backup
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
 from swarm.model.volumes import is_folder
@@ -103,7 +104,12 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
         for record in records.records_of_task(view, task)
         if is_folder(record.name) or not node.spec.drain.move_volumes
     }
-    return list(warnings.values())
+    backups = (
+        f"The backups in the target {target} stay on {name}. Add another target before you remove "
+        "the node."
+        for target in _find_targets(view, node.id)
+    )
+    return [*warnings.values(), *backups]
 
 
 def check_version(
@@ -128,7 +134,7 @@ def remove(
     """Build a transaction that removes a node, and abandons its data if the user allows that.
 
     Raise InvalidRequest if the node is a Raft member, if it is up and `force` is not set, or if
-    it has data and `abandon_volumes` is not set.
+    it has data or backups and `abandon_volumes` is not set.
     """
     node = objects.require(view, api.Node, node_id)
     if node_id in manager_ids(view):
@@ -145,14 +151,22 @@ def remove(
     version = 0 if force else node.meta.version
     if not abandon_volumes and (data := _find_data(view, node_id)):
         advice = "If the machine will join again, remove the node afterwards."
-        if saved := [row.name for row in data if row.backup.HasField("last")]:
+        if saved := [row.name for row in data if has_backup(view, row)]:
             restore = f"swarmctl volume restore {alias_of(view, saved[0])}"
             advice = f"If the machine is lost, switch it off and run `{restore}` first."
+        if targets := _find_targets(view, node_id):
+            advice += f" It also stores the backups of the target {targets[0]}."
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "
             f"{volume_choices.describe_all(view, data)}. {advice} To give up the data, switch "
             "the machine off and run "
             f"`swarmctl node rm --abandon-volumes {records.unique_name(view, node)}`."
+        )
+    for target in () if abandon_volumes else _find_targets(view, node_id):
+        raise errors.FailedPrecondition(
+            f"Node {hostname_of(node)} stores the backups of the target {target}, and the volumes "
+            "would have none. Back them up to another target, and then run `swarmctl backup-target "
+            f"rm {target}`. To give up these backups, add --abandon-volumes."
         )
     changes = [*abandon_data(view, node_id), deletion_of(api.TABLE_NODE, node_id, version)]
     return api.Transaction(who=who, changes=changes)
@@ -161,6 +175,10 @@ def remove(
 def abandon_data(view: View, node_id: str) -> list[api.Change]:
     """Return the changes that let services start without the node's data."""
     return [replacement_of(copy_with(row, abandoned=True)) for row in _find_data(view, node_id)]
+
+
+def _find_targets(view: View, node_id: str) -> list[str]:
+    return sorted(row.name for row in view.rows(api.BackupTarget) if row.node_id == node_id)
 
 
 def _find_data(view: View, node_id: str) -> list[api.VolumeRecord]:

@@ -34,7 +34,7 @@ from swarm.manager.core.validate import (
     volumes,
 )
 from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
-from swarm.manager.core.validate.backup_targets import warn_of_missing_target
+from swarm.manager.core.validate.backup_targets import warn_of_idle_labels
 from swarm.manager.core.volumes import anonymous
 from swarm.model import defaults
 from swarm.model.autoscaling import most_replicas, policy_of
@@ -203,7 +203,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
         *service_spec.warnings_about(spec),
         *node_support.warn_of_waiting(view, spec),
         *volume_writers.warn_of_writers(view, spec),
-        *warn_of_missing_target(view, spec),
+        *warn_of_idle_labels(view, spec),
     ]
 
 

@@ -97,7 +97,7 @@ def _find_orphans(view: View, request: api.DeployStackRequest) -> list[api.Servi
     unselected = set(request.unselected_services)
     return [
         old
-        for old in services_of(view, request.name)
+        for old in view.services_of_stack(request.name)
         if old.name not in wanted and short_name(request.name, old.name) not in unselected
         if not _is_running_one_off(view, old)
     ]
@@ -139,7 +139,7 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
     if not name:
         raise InvalidRequest(EMPTY_STACK_NAME)
     work = Deployment(view, name, None, who)
-    for old in services_of(view, name):
+    for old in view.services_of_stack(name):
         work.remove_service(old)
     gone = {change.name for change in work.done}
     for row_type in (api.Secret, api.Config, api.Network):
@@ -158,14 +158,6 @@ def check_name(name: str) -> None:
         raise InvalidRequest(
             f"invalid stack name '{name}': use only letters, digits, '.', '_' and '-'"
         )
-
-
-def services_of(view: View, stack: str) -> list[api.Service]:
-    """Return the services that carry the stack's label."""
-    revisions = view.find(api.ServiceRevision, by_stack_label, stack) if stack else ()
-    labelled = {(row.service_id, row.revision) for row in revisions}
-    services = map(view.service, dict.fromkeys(row.service_id for row in revisions))
-    return [row for row in services if row is not None and (row.id, row.revision) in labelled]
 
 
 @dataclass(slots=True)
@@ -194,7 +186,7 @@ class Deployment:
 
     def check_index(self, index: int) -> None:
         """Raise InvalidRequest if a service of the stack has changed after this store version."""
-        for old in services_of(self.view, self.stack):
+        for old in self.view.services_of_stack(self.stack):
             service.check_version(self.view, old.id, 0, index)
 
     def deploy_network(self, spec: api.NetworkSpec, services: Sequence[api.ServiceSpec]) -> None:
@@ -268,7 +260,7 @@ class Deployment:
 
     def record_release(self, now_ns: int, rollback_to: int = 0) -> bool:
         """Add a release after all services have been deployed. Return False if it has no news."""
-        services = services_of(self.draft, self.stack)
+        services = self.draft.services_of_stack(self.stack)
         release = releases.new_release(self.draft, self.stack, services, self.who, rollback_to)
         names = [change.name for change in self.done if change.table == api.TABLE_SERVICE]
         if not releases.is_news(self.view, self.draft, release, names):
@@ -284,7 +276,7 @@ class Deployment:
         if not self.outdated:
             return
         needed: set[tuple[api.Table.ValueType, str]] = set()
-        for row in services_of(self.draft, self.stack):
+        for row in self.draft.services_of_stack(self.stack):
             for revision in (row.revision, row.previous_revision):
                 spec = self.draft.spec(row.id, revision)
                 needed.update(files_of_container(spec.task.container) if spec is not None else ())
@@ -466,7 +458,7 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
                     ErrorCode.NOT_FOUND,
                 )
     # A dependency cycle may include services of the stack that are not in this request.
-    specs = [draft.current_spec(row.id) for row in services_of(draft, stack)]
+    specs = [draft.current_spec(row.id) for row in draft.services_of_stack(stack)]
     scheduled = {spec.annotations.name for spec in specs if has_schedule(spec)}
     if awaited := scheduled & awaited_to_complete(specs):
         raise InvalidRequest(

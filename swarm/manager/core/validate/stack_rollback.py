@@ -40,7 +40,7 @@ def rollback(
     work = stack.Deployment(view, request.name, ids, who)
     if request.HasField("check_index"):
         work.check_index(request.check_index)
-    for old in stack.services_of(view, request.name):
+    for old in view.services_of_stack(request.name):
         current, wanted = view.spec(old.id, old.revision), specs.get(old.name)
         # A service's mode can't be updated, so a service with another mode is created again.
         if not releases.is_one_off(current) and _mode_of(current) != _mode_of(wanted):

@@ -15,6 +15,7 @@ from swarm.manager.core.store.kinds import Row, by_node
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
 from swarm.manager.core.validate import node, resolve, roots
 from swarm.manager.core.validate.cluster import require_cluster
+from swarm.manager.core.volumes.coverage import has_backup
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
 
@@ -117,8 +118,8 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
     configs, targets = old_rows(api.Config), old_rows(api.BackupTarget)
     data = view.find(api.VolumeRecord, by_node, stolen.id)
     exposure = api.Exposure(
-        restorable_volumes=_sort_names(row.name for row in data if row.backup.HasField("last")),
-        volumes=_sort_names(row.name for row in data if not row.backup.HasField("last")),
+        restorable_volumes=_sort_names(row.name for row in data if has_backup(view, row)),
+        volumes=_sort_names(row.name for row in data if not has_backup(view, row)),
     )
     if stolen.was_manager:
         exposure.channels.extend(_sort_names(row.name for row in old_rows(api.Channel)))

@@ -1,33 +1,49 @@
 """Validate requests to back up, restore, move or copy a volume, and to cancel that."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import filterfalse, islice
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.store.kinds import by_owner
+from swarm.manager.core.store.kinds import by_owner, by_set
+from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers import backups, copies
 from swarm.manager.core.transfers.obstacles import choose_destination, find_obstacle, is_irrevocable
+from swarm.manager.core.transfers.turns import parts_of
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_name
 from swarm.manager.core.validate.backup_targets import find_target
 from swarm.manager.core.validate.copy_sources import find_source
+from swarm.manager.core.validate.listings import Listing
 from swarm.manager.core.validate.volume_choices import find_on_node, full_name
 from swarm.manager.core.validate.volumes import check_volume_name
 from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, has_data_to_copy
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
+from swarm.manager.core.volumes.coverage import is_current, target_of_last
+from swarm.manager.core.volumes.groups import (
+    Group,
+    can_back_up,
+    group_of,
+    groups_of_stack,
+    is_copied_folder,
+)
 from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.policy import labelled_target
 from swarm.model.containers import is_container
-from swarm.model.limits import TRANSFERS_MAX
+from swarm.model.limits import SET_PARTS_MAX, TRANSFERS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.settings import BACKUP_FOLDERS
+from swarm.model.stacks import stack_of
 from swarm.model.transfers import (
+    STATE_REPOSITORY,
     describe_conflict,
     describe_transfer,
     has_ended,
+    is_backup,
     is_copy,
     kind_name,
     name_volumes,
@@ -50,9 +66,15 @@ class Subject:
 
     @cached_property
     def name(self) -> str:
-        if is_folder(self.reference):
-            raise InvalidRequest("Bind mounts aren't copied. Keep the data in a volume.")
-        return full_name(self.view, self.reference)
+        name = full_name(self.view, self.reference)
+        rows = records.records_named(self.view, name)
+        # A backup must not put files at any path of a node.
+        if is_folder(name) and not any(is_copied_folder(self.view, row) for row in rows):
+            raise InvalidRequest(
+                "A folder is backed up only if its service has the label "
+                f"{BACKUP_FOLDERS.label}={name}. Add it, or keep the data in a volume."
+            )
+        return name
 
     @property
     def description(self) -> str:
@@ -62,7 +84,8 @@ class Subject:
     def record(self) -> api.VolumeRecord | None:
         """The record of the copy that tasks use, or None if there is none."""
         named = [row for row in records.records_named(self.view, self.name) if not row.abandoned]
-        rows = [row for row in named if row.writers or has_data_to_copy(self.view, row)]
+        is_volume = not is_folder(self.name)
+        rows = [row for row in named if (is_volume and row.writers) or can_back_up(self.view, row)]
         if self.node:
             return find_on_node(self.view, rows, self.node) if rows else None
         rows = [row for row in rows if row.writers or row.adopted] or rows
@@ -97,8 +120,15 @@ class Subject:
         active = (row for row in rows if row.writers and not row.abandoned)
         return any((row.node_id, row.slot) != (own.node_id, own.slot) for row in active)
 
+    @property
+    def status(self) -> api.BackupStatus:
+        """What is known of the volume's backups. The record of a lost volume still knows it."""
+        rows = [self.record] if self.record else records.records_named(self.view, self.name)
+        statuses = (row.backup for row in rows)
+        return max(statuses, key=lambda one: one.last.taken_at_ns, default=api.BackupStatus())
+
     def require_record(self) -> api.VolumeRecord:
-        if self.record is not None and has_data_to_copy(self.view, self.record):
+        if self.record is not None and can_back_up(self.view, self.record):
             return self.record
         hint = "List volumes with `swarmctl volume ls`."
         if reporters := records.find_unrecorded(self.view, self.name):
@@ -115,22 +145,20 @@ class Subject:
         """Return the target and repository that `origin` names, or else those of the volume."""
         target_name, _, repository = origin.partition("/")
         if repository:
-            check_name("repository", repository)
+            if repository != STATE_REPOSITORY:
+                check_name("repository", repository)
             return find_target(self.view, target_name), repository
-        # The record of a lost volume still knows where its backups are.
-        known = [row for row in records.records_named(self.view, self.name) if row.backup.series]
-        record = self.record or next(iter(known), None)
-        replica = self.group.backed_up_by
-        if record is None and not self.group.replicas:
+        status, last = self.status, target_of_last(self.view, self.status)
+        if last is not None and target_name in ("", last.name):
+            return last, status.repository
+        if self.record is None and not (self.group.replicas or status.repository):
             raise InvalidRequest(
                 f"This cluster doesn't know the {self.description}. Say where its "
                 "backups are with --from TARGET/SERVICE.",
                 ErrorCode.NOT_FOUND,
             )
-        record = record or api.VolumeRecord(name=self.name)
-        usual = backup_target_of(replica.spec) if replica else record.backup.target_name
-        target = find_target(self.view, target_name or usual)
-        return target, backups.repository_of(self.group, record)
+        target = target_for(self.view, self.group, target_name)
+        return target, status.repository or backups.repository_of(self.view, self.group)
 
     def source_in(self, backup: api.VolumeBackup) -> str:
         """Return the volume's name in the backup, or "" if the backup doesn't have it."""
@@ -143,17 +171,28 @@ class Subject:
         return found[0] if len(found) == 1 else ""
 
 
+def target_for(view: View, group: Group, name: str) -> api.BackupTarget:
+    """Return the target with this name, or else the one that the group is backed up to."""
+    if "/" in name:
+        raise InvalidRequest("Name only the target. Each service has its own repository there.")
+    return find_target(view, name or (labelled_target(group.lead.spec) if group.lead else ""))
+
+
 def new_backup(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
     subject = Subject(view, request.volume, request.node)
-    record = subject.require_record()
-    if "/" in request.origin:
-        raise InvalidRequest("Name only the target. Each service has its own repository there.")
-    target, _ = subject.find_origin(request.origin)
-    return _checked(view, backups.new_backup(view, key, subject.group, record, target), "")
+    subject.require_record()
+    target = target_for(view, subject.group, request.origin)
+    return checked(view, backups.new_backup(view, key, subject.group, target), "")
+
+
+def new_state_backup(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
+    return checked(view, backups.new_state_backup(view, key, find_target(view, request.origin)), "")
 
 
 def new_move(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
     subject = Subject(view, request.volume, request.node)
+    if is_folder(request.volume):
+        raise InvalidRequest("Bind mounts aren't moved. Keep the data in a volume.")
     node_id = subject.require_record().node_id
     transfer = api.Transfer(
         id=key, kind=request.kind, volumes=subject.group.volumes, node_id=node_id
@@ -165,7 +204,7 @@ def new_move(view: View, request: api.CreateTransferRequest, key: str) -> api.Tr
     to_node_id = resolve.node(view, request.to_node).id if request.to_node else ""
     if to_node_id == node_id:
         raise FailedPrecondition(f"The {subject.description} is on that node already.")
-    return _checked(view, transfer, to_node_id)
+    return checked(view, transfer, to_node_id)
 
 
 def new_copy(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
@@ -176,7 +215,7 @@ def new_copy(view: View, request: api.CreateTransferRequest, key: str) -> api.Tr
         raise InvalidRequest("The copy needs a name of its own. Choose another name.")
     transfer = api.Transfer(id=key, kind=request.kind, volumes=[source, name], node_id=node_id)
     transfer.writer_ids.extend(service.id for service in copies.find_writers(view, transfer))
-    return _checked(view, transfer, node_id)
+    return checked(view, transfer, node_id)
 
 
 def new_restore(
@@ -185,17 +224,39 @@ def new_restore(
     """Return the row of a restore. `found` are the repository's backups, oldest first."""
     subject = Subject(view, request.volume, request.node)
     target, repository = subject.find_origin(request.origin)
-    backup = _choose_backup(subject, found, request.backup_id, f"{target.name}/{repository}")
-    source = subject.source_in(backup)
-    replaced = Subject(view, request.as_name, request.to_node) if request.as_name else subject
-    source_by_name = {replaced.name if replaced.record or request.as_name else source: source}
-    if not request.as_name:
-        source_by_name |= _match_others(subject, backup, source)
-    names = sorted(source_by_name)
+    fitting = [one for one in found if subject.source_in(one)]
+    place = f"{target.name}/{repository}"
+    listing = Listing(subject.description, f"swarmctl volume backups --from {place}", fitting)
+    if request.backup_id:
+        backup, doubts = listing.find(request.backup_id), []
+    else:
+        backup, doubts = choose_latest(subject, listing, found, target)
+    replaced = subject
+    source_by_name = match_volumes(subject, backup)
+    if request.as_name:
+        check_volume_name(request.as_name)
+        replaced = Subject(view, request.as_name, request.to_node)
+        source_by_name = {replaced.name: subject.source_in(backup)}
+    transfer = restore_row(replaced, key, (target, repository), backup, source_by_name)
+    gaps = _list_gaps(replaced, transfer.volumes)
+    transfer.warning = " ".join([*doubts, *gaps, *_list_newer_data(replaced)])
+    to_node_id = resolve.node(view, request.to_node).id if request.to_node else ""
+    return checked(view, transfer, to_node_id or node_if_up(view, transfer.node_id))
+
+
+def restore_row(
+    replaced: Subject,
+    key: str,
+    origin: tuple[api.BackupTarget, str],
+    backup: api.VolumeBackup,
+    source_by_name: Mapping[str, str],
+) -> api.Transfer:
+    """Return the row of a restore, still without its destination."""
+    (target, repository), names = origin, sorted(source_by_name)
     _check_names(names)
     transfer = api.Transfer(
         id=key,
-        kind=request.kind,
+        kind=api.TRANSFER_KIND_RESTORE,
         volumes=names,
         sources=[source_by_name[name] for name in names],
         node_id=replaced.node_id,
@@ -205,14 +266,12 @@ def new_restore(
         backup=backup,
     )
     transfer.backup.volumes[:] = sorted(transfer.sources)
-    is_chosen = bool(request.backup_id)
-    doubts = () if is_chosen else _list_alternatives(subject, backup, found, target.name)
-    transfer.warning = " ".join([*doubts, *_list_gaps(replaced, names)])
-    node = view.node(transfer.node_id)
-    to_node_id = node.id if node is not None and not is_down(node) else ""
-    if request.to_node:
-        to_node_id = resolve.node(view, request.to_node).id
-    return _checked(view, transfer, to_node_id)
+    return transfer
+
+
+def node_if_up(view: View, node_id: str) -> str:
+    node = view.node(node_id)
+    return node.id if node is not None and not is_down(node) else ""
 
 
 def new_restore_of_kept(
@@ -231,6 +290,8 @@ def new_restore_of_kept(
             f"The kept folder {kept.id} has {name_volumes(sources)}. To restore one of them under "
             "another name, name it and add --as."
         )
+    if request.as_name:
+        check_volume_name(request.as_name)
     replaced = Subject(view, request.as_name or named[0], request.node)
     transfer = api.Transfer(
         id=key,
@@ -241,7 +302,7 @@ def new_restore_of_kept(
         kept_id=kept.id,
     )
     _check_names(transfer.volumes)
-    return _checked(view, transfer, kept.node_id)
+    return checked(view, transfer, kept.node_id)
 
 
 def _find_kept(view: View, found: Sequence[api.KeptFolder], kept_id: str) -> api.KeptFolder:
@@ -265,62 +326,73 @@ def _check_names(names: Sequence[str]) -> None:
         raise FailedPrecondition(
             f"These are more than {_VOLUMES_MAX} volumes. Restore them one by one with --as."
         )
-    for name in names:
+    for name in filterfalse(is_folder, names):
         check_volume_name(name)
 
 
 def cancel(view: View, key: str, who: str) -> api.Transaction:
-    """Build a transaction that asks the leader to end a transfer."""
+    """Build a transaction that asks the leader to end a transfer, with the rest of its set."""
     transfer = objects.require(view, api.Transfer, key)
     what = describe_transfer(transfer)
-    if has_ended(transfer):
+    parts = [row for row in parts_of(view, *by_set(transfer)) if not has_ended(row)]
+    # A client may cancel each part of a set in turn.
+    if not parts and not (transfer.set_id and transfer.cancelled):
         raise FailedPrecondition(f"The {what} has ended already.")
-    if is_irrevocable(transfer) and not is_down(view.node(transfer.node_id)):
+    replacing = [row for row in parts if is_irrevocable(row) and not row.cancelled]
+    if replacing and not any(is_down(view.node(row.node_id)) for row in replacing):
         if is_copy(transfer):
             raise FailedPrecondition(f"The {what} is about to end.")
         raise FailedPrecondition(
             f"The {what} is replacing the data now. Find the old data afterwards with `swarmctl "
             "volume ls --kept`."
         )
-    return objects.replace(copy_with(transfer, cancelled=True), who)
+    changes = [replacement_of(copy_with(row, cancelled=True)) for row in parts]
+    return api.Transaction(who=who, changes=changes)
 
 
-def _choose_backup(
-    subject: Subject, found: Sequence[api.VolumeBackup], prefix: str, origin: str
-) -> api.VolumeBackup:
-    fitting = [one for one in found if one.id.startswith(prefix) and subject.source_in(one)]
-    if not fitting:
-        raise InvalidRequest(
-            f"{origin} has no backup {f'{prefix} ' if prefix else ''}of the "
-            f"{subject.description}. See `swarmctl volume backups --from {origin}`.",
-            ErrorCode.NOT_FOUND,
+def choose_latest(
+    subject: Subject, listing: Listing, found: Sequence[api.VolumeBackup], target: api.BackupTarget
+) -> tuple[api.VolumeBackup, list[str]]:
+    """Return the volume's latest backup and warnings. Raise InvalidRequest if it is in doubt."""
+    view, status = subject.view, subject.status
+    is_named = target_of_last(view, status) == target and is_current(view, status)
+    series = {one.series for one in listing.backups}
+    if subject.has_siblings and series and status.last.series not in series:
+        raise listing.ask(f"The backups of the {subject.description} may be of other replicas.")
+    backup = listing.find_latest(status.last.id if is_named else "", {status.last.series})
+    if subject.has_siblings:
+        return backup, []
+    for name in subject.group.volumes:
+        check_not_emptied(Subject(view, name, subject.node_id), listing, found, backup.id)
+    return backup, listing.warn_of_newer(backup)
+
+
+def check_not_emptied(
+    subject: Subject, listing: Listing, found: Sequence[api.VolumeBackup], latest_id: str
+) -> None:
+    """Raise InvalidRequest if the volume has started empty, and an earlier one has backups."""
+    status = subject.status
+    others = (one for one in found if one.series != status.last.series and subject.source_in(one))
+    earlier = [one for one in others if one.taken_at_ns < status.first_at_ns]
+    if earlier and not subject.has_siblings:
+        raise listing.ask(
+            f"The {subject.description} has started empty after an earlier one was lost. The last "
+            f"backup of the lost data is {truncate_id(earlier[-1].id)}, and the latest is "
+            f"{truncate_id(latest_id)}."
         )
-    if prefix and len(fitting) > 1:
-        raise InvalidRequest(f"{len(fitting)} backups begin with {prefix}. Type more of the id.")
-    # Each replica of a service has its own series in the repository.
-    series = subject.record.backup.series if subject.record else ""
-    own = [one for one in fitting if one.series == series]
-    if not (own or prefix) and subject.has_siblings:
-        raise InvalidRequest(
-            f"The backups of the {subject.description} may be those of other replicas. "
-            f"Add the ID of one from `swarmctl volume backups --from {origin}`."
-        )
-    return (own or fitting)[-1]
 
 
-def _list_alternatives(
-    subject: Subject, backup: api.VolumeBackup, found: Sequence[api.VolumeBackup], target_name: str
-) -> Iterator[str]:
-    """Yield a warning for each backup that the user may have meant instead of this one."""
-    others = [one for one in found if one.series != backup.series and subject.source_in(one)]
-    if others and not subject.has_siblings:
+def _list_newer_data(replaced: Subject) -> Iterator[str]:
+    """Yield a warning if the stack has other volumes, which the restored one may not fit."""
+    view, lead = replaced.view, replaced.group.lead
+    stack = stack_of(lead.spec.annotations.labels) if lead else ""
+    groups = islice(groups_of_stack(view, stack), SET_PARTS_MAX)
+    others = (group for group in groups if group != replaced.group)
+    if names := sorted({alias_of(view, name) for group in others for name in group.volumes}):
         yield (
-            f"An earlier volume of this name has backups too, and its last one is "
-            f"{truncate_id(others[-1].id)}. If this volume has started empty, restore that one."
+            f"The stack's other volumes keep their newer data: {join_names(names)}. To return all "
+            f"to one instant, run `swarmctl stack restore {stack}` instead."
         )
-    status = (subject.record or api.VolumeRecord()).backup
-    if status.target_name != target_name and status.last.taken_at_ns > backup.taken_at_ns:
-        yield f"There is a newer backup in another target. For it, add --from {status.target_name}."
 
 
 def _list_gaps(replaced: Subject, names: Sequence[str]) -> Iterator[str]:
@@ -334,44 +406,50 @@ def _list_gaps(replaced: Subject, names: Sequence[str]) -> Iterator[str]:
         )
 
 
-def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> dict[str, str]:
-    """Map the names of the other volumes to restore to their names in the backup.
+def match_volumes(subject: Subject, backup: api.VolumeBackup) -> dict[str, str]:
+    """Map the names of the volumes to restore to their names in the backup.
 
     A repository may name any volume. So only those are replaced that belong to the group now.
     """
-    view, node_id = subject.view, subject.node_id
+    view, node_id, source = subject.view, subject.node_id, subject.source_in(backup)
     others = (name for name in subject.group.volumes if name != subject.name)
     matched = {name: Subject(view, name, node_id).source_in(backup) for name in others}
-    unknown = [name for name in backup.volumes if not _is_known(view, name)]
+    unknown = [name for name in backup.volumes if not (is_folder(name) or is_known(view, name))]
     matched |= {name: name for name in unknown if name not in matched.values()}
-    return {name: one for name, one in matched.items() if one not in ("", source)}
+    own = {subject.name if subject.record else source: source}
+    return {name: one for name, one in matched.items() if one not in ("", source)} | own
 
 
 def _is_unowned(view: View, name: str) -> bool:
     return is_anonymous_name(name) and not records.records_named(view, name)
 
 
-def _is_known(view: View, name: str) -> bool:
+def is_known(view: View, name: str) -> bool:
     return any(not row.abandoned for row in records.records_named(view, name))
 
 
-def _checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfer:
+def checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfer:
     """Give the transfer its destination, and raise InvalidRequest if it would fail."""
+    nodes = NodeSet()
+    if not is_backup(transfer):
+        transfer.to_node_id, nodes = _find_destination(view, transfer, to_node_id)
+    check_turn(view, transfer)
+    if obstacle := find_obstacle(view, nodes, transfer):
+        raise FailedPrecondition(obstacle)
+    return transfer
+
+
+def check_turn(view: View, transfer: api.Transfer) -> None:
+    """Raise InvalidRequest if the transfer can't even wait for its turn."""
     # Scheduled backups have no limit, and must not use up the turns of restores.
     if sum(row.kind == transfer.kind for row in view.rows(api.Transfer)) >= TRANSFERS_MAX:
         raise FailedPrecondition(
             f"There were {TRANSFERS_MAX} {kind_name(transfer)} requests lately. Try again later."
         )
-    nodes = NodeSet()
-    if transfer.kind != api.TRANSFER_KIND_BACKUP:
-        transfer.to_node_id, nodes = _find_destination(view, transfer, to_node_id)
     for node_id in used_node_ids(transfer):
         for other in find_transfers(view, transfer.volumes, node_id):
             if _excludes(other, transfer):
                 raise FailedPrecondition(describe_conflict(other))
-    if obstacle := find_obstacle(view, nodes, transfer):
-        raise FailedPrecondition(obstacle)
-    return transfer
 
 
 def _find_destination(view: View, transfer: api.Transfer, node_id: str) -> tuple[str, NodeSet]:
@@ -391,6 +469,6 @@ def _find_destination(view: View, transfer: api.Transfer, node_id: str) -> tuple
 
 def _excludes(other: api.Transfer, new: api.Transfer) -> bool:
     """Return False if `new` can wait for its turn behind `other`."""
-    if other.kind != api.TRANSFER_KIND_BACKUP:
+    if not is_backup(other):
         return not has_ended(other)
     return new.kind == other.kind and other.phase == api.TRANSFER_PHASE_WAITING

@@ -17,6 +17,7 @@ from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.volumes import anonymous, marks, records
+from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
@@ -93,7 +94,9 @@ def with_definitions(view: View, on_nodes: Iterable[api.Volume]) -> list[api.Vol
     return [*listed, *(row for name, row in definitions.items() if name not in placed)]
 
 
-def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iterator[api.Volume]:
+def with_records(
+    view: View, listed: Mapping[str, Sequence[api.Volume]], now_ns: int
+) -> Iterator[api.Volume]:
     """Yield the volumes that nodes have listed, and those that only the managers' records show.
 
     `listed` maps the id of each node that has answered to its volumes.
@@ -102,7 +105,7 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
     for volume in chain(*listed.values()):
         seen.add(records.record_id(volume.name, volume.node_id))
         record = records.get_record(view, volume.name, volume.node_id)
-        yield _with_record(view, volume, record or api.VolumeRecord(), "")
+        yield _with_record(view, volume, record or api.VolumeRecord(), "", now_ns)
     for record in view.rows(api.VolumeRecord):
         if record.id in seen or is_folder(record.name) or not (record.writers or record.adopted):
             continue
@@ -128,11 +131,11 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
             and records.holds_data(record)
             and has_data_to_copy(view, record),
         )
-        yield _with_record(view, volume, record, status)
+        yield _with_record(view, volume, record, status, now_ns)
 
 
 def _with_record(
-    view: View, volume: api.Volume, record: api.VolumeRecord, status: str
+    view: View, volume: api.Volume, record: api.VolumeRecord, status: str, now_ns: int
 ) -> api.Volume:
     transfers = find_transfers(view, [volume.name], volume.node_id)
     remarks = ["abandoned" if record.abandoned else "", status, *map(_describe_state, transfers)]
@@ -148,8 +151,13 @@ def _with_record(
     shown.stack = record.stack
     shown.is_abandoned = record.abandoned
     shown.ClearField("backup")
-    if record.backup.attempted_at_ns:
+    shown.ClearField("coverage")
+    if record.id:
+        shown.coverage.CopyFrom(judge_coverage(view, record, now_ns))
+    if shown.coverage.last_target or record.backup.error:
         shown.backup.CopyFrom(record.backup)
+        if not shown.coverage.last_target:
+            shown.backup.ClearField("last")
     return shown
 
 

@@ -14,9 +14,10 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_mounted_volume, by_writing_service
-from swarm.manager.core.volumes import anonymous, records
-from swarm.model.modes import is_per_node
-from swarm.model.settings import BACKUP, SHARED_VOLUMES, has_snapshot_settings
+from swarm.manager.core.volumes import anonymous, policy, records
+from swarm.model.modes import is_job, is_per_node
+from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_terminal
 from swarm.model.volumes import is_folder, is_local_volume
 
@@ -53,20 +54,9 @@ class Group:
         return list(dict.fromkeys(replica.service.name for replica in self.replicas))
 
     @property
-    def backed_up_by(self) -> Replica | None:
+    def lead(self) -> Replica | None:
         """The replica whose labels say how the group is backed up."""
-        return next((one for one in self.replicas if backup_target_of(one.spec)), None)
-
-    @property
-    def replica_with_settings(self) -> Replica | None:
-        """The replica whose labels say how a snapshot is taken, even for a manual backup."""
-        having = (one for one in self.replicas if has_snapshot_settings(one.spec))
-        return self.backed_up_by or next(having, None)
-
-
-def backup_target_of(spec: api.ServiceSpec) -> str:
-    """Return the name of the target to which the service is backed up, or an empty string."""
-    return spec.annotations.labels.get(BACKUP.label, "")
+        return min(self.replicas, key=lambda one: policy.rank_spec(one.spec), default=None)
 
 
 def group_of(view: View, names: Iterable[str], node_id: str) -> Group:
@@ -87,7 +77,10 @@ def group_of(view: View, names: Iterable[str], node_id: str) -> Group:
 
 
 def mounted_by(view: View, replica: Replica, node: api.Node) -> dict[str, api.Mount]:
-    """Return the local volumes that the replica would mount on the node, with their mounts."""
+    """Return the local volumes that the replica would mount on the node, with their mounts.
+
+    The folders that are backed up with them count as volumes.
+    """
     task, shared = replica.stand_in, SHARED_VOLUMES.value_in(replica.spec)
     mounts = {
         name: mount
@@ -97,7 +90,8 @@ def mounted_by(view: View, replica: Replica, node: api.Node) -> dict[str, api.Mo
     }
     task.node_id = node.id
     unnamed = (row for row in anonymous.mounted_by(view, task) if row.node_id == node.id)
-    return mounts | {row.name: api.Mount() for row in unnamed}
+    others = (*(row.name for row in unnamed), *policy.copied_folders(replica.spec))
+    return mounts | {name: api.Mount() for name in others}
 
 
 def find_users(view: View, names: Iterable[str], node_id: str) -> list[api.Task]:
@@ -107,16 +101,58 @@ def find_users(view: View, names: Iterable[str], node_id: str) -> list[api.Task]
     return [task for task in tasks if not (is_terminal(task) or wanted.isdisjoint(data_of(task)))]
 
 
-def data_of_service(view: View, service: api.Service) -> list[api.VolumeRecord]:
-    """Return the records of the volumes that the service has written to, and still mounts."""
-
-    def is_mounted(row: api.VolumeRecord) -> bool:
-        node = view.node(row.node_id) or api.Node(id=row.node_id)
-        slots = (writer.slot for writer in row.writers if writer.service_name == service.name)
-        return any(row.name in mounted_by(view, _replica(view, service, n), node) for n in slots)
-
+def data_of_service(view: View, service: api.Service) -> Iterator[api.VolumeRecord]:
+    """Yield the records of the volumes and folders that the service writes to, and that last."""
     written = view.find(api.VolumeRecord, by_writing_service, service.name)
-    return [row for row in written if has_data_to_copy(view, row) and is_mounted(row)]
+    return (row for row in written if _keeps_data_in(view, service, row))
+
+
+def find_lead_writer(view: View, record: api.VolumeRecord) -> api.ServiceSpec | None:
+    """Return the spec whose labels say how the data is backed up, if any service writes to it."""
+    services = filter(None, map(view.service_by_name, sorted(by_writing_service(record))))
+    specs = (view.current_spec(row.id) for row in services if _keeps_data_in(view, row, record))
+    return min(specs, key=policy.rank_spec, default=None)
+
+
+def _keeps_data_in(view: View, service: api.Service, record: api.VolumeRecord) -> bool:
+    spec = view.current_spec(service.id)
+    if is_folder(record.name):
+        return not record.abandoned and record.name in policy.written_folders(spec)
+    # The anonymous volume of a job or of `run --rm` is deleted when its task ends.
+    if record.is_temporary or (record.service_id and is_job(spec) and not record.adopted):
+        return False
+    node = records.node_of(view, record)
+    slots = (writer.slot for writer in record.writers if writer.service_name == service.name)
+    return has_data_to_copy(view, record) and any(
+        record.name in mounted_by(view, Replica(service, spec, slot), node) for slot in slots
+    )
+
+
+def groups_of_stack(view: View, stack: str) -> Iterator[Group]:
+    """Yield the groups that a backup of the stack has."""
+    seen: set[tuple[str, str]] = set()
+    for service in sorted(view.services_of_stack(stack), key=lambda row: row.name):
+        if policy.is_excluded(view.current_spec(service.id)):
+            continue
+        for row in data_of_service(view, service):
+            if (row.name, row.node_id) not in seen and can_back_up(view, row):
+                group = group_of(view, [row.name], row.node_id)
+                seen.update((name, row.node_id) for name in group.volumes)
+                # Two stacks may share an external volume.
+                if group.lead and stack_of(group.lead.spec.annotations.labels) == stack:
+                    yield group
+
+
+def can_back_up(view: View, record: api.VolumeRecord) -> bool:
+    """Return True for a volume with data, and for a folder that a writer's label names."""
+    if not is_folder(record.name):
+        return has_data_to_copy(view, record)
+    return not record.abandoned and is_copied_folder(view, record)
+
+
+def is_copied_folder(view: View, record: api.VolumeRecord) -> bool:
+    services = filter(None, map(view.service_by_name, by_writing_service(record)))
+    return any(record.name in policy.copied_folders(view.current_spec(row.id)) for row in services)
 
 
 def has_data_to_copy(view: View, record: api.VolumeRecord) -> bool:
@@ -137,7 +173,7 @@ def _used_by(view: View, replica: Replica, node: api.Node) -> set[str]:
 
 def _exists(view: View, name: str, node: api.Node) -> bool:
     record = records.get_record(view, name, node.id)
-    return record is not None and has_data_to_copy(view, record)
+    return record is not None and can_back_up(view, record)
 
 
 def _writes_to(view: View, replica: Replica, name: str, node: api.Node) -> bool:

@@ -56,8 +56,14 @@ def database(cluster, **task) -> api.ServiceSpec:
     return labelled(spec, BACKUP_SCHEDULE.label, "manual")
 
 
-def add_target(cluster, location: str, name: str = "offsite") -> None:
-    request = api.CreateBackupTargetRequest(name=name, location=location, password=PASSWORD)
+def add_target(cluster, location: str, name: str = "offsite", **fields) -> None:
+    fields = {
+        "name": name,
+        "location": location,
+        "password": PASSWORD,
+        "is_default": False,
+    } | fields
+    request = api.CreateBackupTargetRequest(**fields)
     cluster.request(objects.create(backup_targets.new_target(cluster.store, request, name), "user"))
 
 
@@ -331,6 +337,7 @@ def test_restored_copy_is_as_old_as_its_backup(cluster) -> None:
 def test_restore_stops_the_tasks_only_after_the_download(cluster) -> None:
     own = back_up(cluster)
     foreign = api.VolumeBackup(id="newer", volumes=own.volumes, series="of another replica")
+    foreign.taken_at_ns = own.taken_at_ns + 1
     key = begin(cluster, "restore", found=[own, foreign])
     assert row_of(cluster, key).backup.id == own.id
     work(cluster, until="download")
@@ -354,15 +361,20 @@ def test_no_backup_expires_what_a_restore_waits_for(cluster) -> None:
     assert done.index("download") < done.index("back_up")
 
 
-def test_restore_names_the_backup_of_an_earlier_volume(cluster) -> None:
+def test_restore_asks_if_the_volume_has_started_empty(cluster) -> None:
     empty = back_up(cluster)
     lost = api.VolumeBackup(id="with-orders", volumes=empty.volumes, series="earlier")
-    assert "with-orders" in row_of(cluster, begin(cluster, "restore", found=[lost, empty])).warning
+    with pytest.raises(InvalidRequest, match="lost data is with-orders"):
+        begin(cluster, "restore", found=[lost, empty])
+    begin(cluster, "restore", found=[lost, empty], backup_id="with")
+    work(cluster)
+    begin(cluster, "restore", found=[lost, empty, back_up(cluster)])
 
 
 def test_new_volume_avoids_the_node_of_its_target(cluster) -> None:
     add_target(cluster, "node:b", "near")
     spec = labelled(with_volume(cluster, "files"), BACKUP.label, "near")
+    spec.annotations.name = "files"
     assert start(cluster, "files", spec) == "c"
     begin(cluster, "move", "files", to_node="b")
     work(cluster)

@@ -146,7 +146,7 @@ def test_disputed_volume_is_marked_and_not_copied(cluster, volume):
     backup, disks = back_up(cluster), abandon(cluster, volume)
     restore(cluster, backup)
     connect(cluster, disks)
-    (listed,) = with_records(cluster.store, {"a": [api.Volume(name=volume, node_id="a")]})
+    (listed,) = with_records(cluster.store, {"a": [api.Volume(name=volume, node_id="a")]}, 0)
     assert listed.status == "may be outdated"
     copy = api.Transfer(volumes=[volume, "new"], node_id="a")
     assert "volume choose" in next(copies.list_obstacles(cluster.store, copy))

@@ -1,0 +1,184 @@
+"""Control API methods for backup targets, and for the backups in them."""
+
+import asyncio
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import grpc.aio
+
+from swarm import api
+from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
+from swarm.host.background import cooperative_iter
+from swarm.manager.api.callers import CallContext
+from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader, slow_on_leader
+from swarm.manager.core import rights
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
+from swarm.manager.core.requests import RequestIds
+from swarm.manager.core.rights.callers import is_admin
+from swarm.manager.core.store import is_down, redacted
+from swarm.manager.core.transfers.steps import open_as_owner
+from swarm.manager.core.validate import backup_targets, objects, resolve, series, stack_backups
+from swarm.manager.core.validate.transfers import Subject
+from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.manager.core.volumes.coverage import judge_coverage, judge_state_coverage
+from swarm.manager.image_nodes import ImageNodes
+from swarm.model.limits import REPOSITORY_WORK_S_MAX
+from swarm.model.stacks import owns_stack
+from swarm.model.transfers import PROBE_REPOSITORY
+
+# Each restic needs a core and 64 MB to stretch the password.
+_READS_AT_ONCE = 3
+_RECORDS_PER_TURN = 50
+
+
+@dataclass
+class BackupTargetMethods(ControlRequests):
+    image_nodes: ImageNodes
+
+    @slow_on_leader
+    async def CreateBackupTarget(
+        self, request: api.CreateBackupTargetRequest, caller: api.Caller
+    ) -> api.CreateBackupTargetResponse:
+        key = RequestIds(request.request_id).new()
+        if not self.is_done(request.request_id):
+            await self.manager.read(READ_TIMEOUT_S)
+            probed = backup_targets.new_target(self.store, request, key)
+            await self._probe_target(probed)
+            seed = await asyncio.to_thread(backup_targets.derive_key_seed, probed)
+
+            def build() -> api.Transaction:
+                target = backup_targets.new_target(self.store, request, key)
+                target.secrets.key_seed = seed
+                return backup_targets.store_target(self.store, target, caller.who)
+
+            await self.commit(caller, request.request_id, build)
+        created = self.written_object(api.BackupTarget, key)
+        return api.CreateBackupTargetResponse(backup_target=created)
+
+    @slow_on_leader
+    async def UpdateBackupTarget(
+        self, request: api.UpdateBackupTargetRequest, caller: api.Caller
+    ) -> api.UpdateBackupTargetResponse:
+        await self.manager.read(READ_TIMEOUT_S)
+        old = resolve.find_object(self.store, api.BackupTarget, request.reference)
+        new = backup_targets.with_settings(old, request)
+        if request.environment:
+            await self._probe_target(new)
+
+        def build() -> api.Transaction:
+            present = objects.require(self.store, api.BackupTarget, old.id)
+            target = backup_targets.with_settings(present, request)
+            return backup_targets.store_target(self.store, target, caller.who)
+
+        await self.commit(caller, request.request_id, build)
+        answer = api.UpdateBackupTargetResponse(
+            backup_target=self.written_object(api.BackupTarget, old.id)
+        )
+        if not new.is_default:
+            answer.warnings.extend(
+                backup_targets.warn_of_ended_backups(self.store, old, is_removed=False)
+            )
+        return answer
+
+    async def ListBackupTargets(
+        self, request: api.ListBackupTargetsRequest, context: CallContext
+    ) -> api.ListBackupTargetsResponse:
+        await self.read(context)
+        rows = map(redacted, self.store.rows(api.BackupTarget))
+        return api.ListBackupTargetsResponse(backup_targets=rows)
+
+    @on_leader
+    async def RemoveBackupTarget(
+        self, request: api.RemoveBackupTargetRequest, caller: api.Caller
+    ) -> api.RemoveBackupTargetResponse:
+        old_by_id = {row.id: row for row in self.store.rows(api.BackupTarget)}
+        key = await self.remove_object(api.BackupTarget, request, caller)
+        answer = api.RemoveBackupTargetResponse(backup_target_id=key)
+        if (old := old_by_id.get(key)) is not None:
+            answer.warnings.extend(
+                backup_targets.warn_of_ended_backups(self.store, old, is_removed=True)
+            )
+        return answer
+
+    async def ListCoverage(
+        self, request: api.ListCoverageRequest, context: CallContext
+    ) -> api.ListCoverageResponse:
+        await self.read(context)
+        user, now_ns = rights.user_of(self.store, context.caller), time.time_ns()
+        rows = cooperative_iter(self.store.rows(api.VolumeRecord), _RECORDS_PER_TURN)
+        judged = [judge_coverage(self.store, row, now_ns) async for row in rows]
+        found = [judge_state_coverage(self.store, now_ns), *(c for c in judged if c.service_name)]
+        shown = (one for one in found if is_admin(user) or owns_stack(user, one.stack))
+        return api.ListCoverageResponse(coverage=sorted(shown, key=lambda one: one.name))
+
+    async def ListBackups(
+        self, request: api.ListBackupsRequest, context: CallContext
+    ) -> api.ListBackupsResponse:
+        await self.read(context)
+        if request.stack:
+            sets = stack_backups.list_sets(await self._read_stack(request.stack, request.origin))
+            return api.ListBackupsResponse(stack_backups=[s.to_message(self.store) for s in sets])
+        subject = Subject(self.store, request.volume, request.node)
+        target, repository = subject.find_origin(request.origin)
+        found = await self._read_repository(target, repository)
+        backups = [one for one in found if not request.volume or subject.source_in(one)]
+        living = series.list_living_series(self.store, repository)
+        for backup in backups:
+            backup.volumes[:] = [alias_of(self.store, name) for name in backup.volumes]
+            backup.has_series_ended = backup.series not in living
+        return api.ListBackupsResponse(backups=backups, origin=f"{target.name}/{repository}")
+
+    async def PruneBackups(
+        self, request: api.PruneBackupsRequest, context: CallContext
+    ) -> api.PruneBackupsResponse:
+        if not request.origin.partition("/")[2]:
+            raise InvalidRequest("Name a repository as TARGET/SERVICE.")
+        await self.read(context)
+        origin = Subject(self.store, "").find_origin(request.origin)
+        found = await self._read_repository(*origin)
+        await self.read(context)  # A backup may have begun a series meanwhile.
+        pruned = series.choose_pruned(self.store, request, origin, found)
+        if pruned and not request.dry_run:
+            await self._read_repository(*origin, forget_ids=[one.id for one in pruned])
+        return api.PruneBackupsResponse(backups=pruned)
+
+    async def _probe_target(self, target: api.BackupTarget) -> None:
+        """Raise InvalidRequest unless the target's address, keys and password work."""
+        await self._read_repository(target, PROBE_REPOSITORY, create=not self.store.is_rehearsal)
+
+    async def _read_stack(self, stack: str, target_name: str) -> stack_backups.Found:
+        origins = stack_backups.find_origins(self.store, stack, target_name)
+        found: dict[stack_backups.Origin, Sequence[api.VolumeBackup]] = {}
+        for start in range(0, len(origins), _READS_AT_ONCE):
+            batch = origins[start : start + _READS_AT_ONCE]
+            reads = (
+                self._read_repository(objects.require(self.store, api.BackupTarget, key), name)
+                for key, name in batch
+            )
+            found.update(zip(batch, await asyncio.gather(*reads), strict=True))
+        return found
+
+    async def _read_repository(
+        self,
+        target: api.BackupTarget,
+        name: str,
+        *,
+        create: bool = False,
+        forget_ids: Sequence[str] = (),
+    ) -> list[api.VolumeBackup]:
+        node = self.store.node(target.node_id)
+        if target.node_id and (node is None or is_down(node)):
+            raise FailedPrecondition(
+                f"The target {target.name} is on {target.location}, which is down or was removed."
+            )
+        request = api.ReadRepositoryRequest(
+            repository=open_as_owner(self.store, target, name), create=create, forget_ids=forget_ids
+        )
+        try:
+            async with self.image_nodes.local_channel() as channel:
+                read = VolumeNodeStub(channel).ReadRepository
+                answer = await read(request, timeout=REPOSITORY_WORK_S_MAX)
+        except grpc.aio.AioRpcError as error:
+            raise FailedPrecondition(f"On {self.manager.hostname}: {error.details()}") from None
+        return list(answer.backups)

@@ -1,0 +1,144 @@
+"""Say whether data has a recent backup that we can reach (decision 81).
+
+`volume ls`, the drill, the problems, the metrics and the dashboard all show this answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.anonymous import alias_of, describe_data
+from swarm.manager.core.volumes.groups import can_back_up, data_of_service, find_lead_writer
+from swarm.manager.core.volumes.policy import Policy, default_target, is_excluded, policy_of
+from swarm.model.cron import next_time_ns
+from swarm.model.settings import BACKUP, NO_BACKUP
+from swarm.model.stacks import stack_of
+from swarm.model.transfers import describe_backup
+from swarm.model.units import NS_PER_HOUR
+
+# A backup of this age is recent under any schedule. An older one may have missed one time.
+_RECENT_NS = 48 * NS_PER_HOUR
+
+# A text for the user, and True if it is only a warning.
+_Complaint = tuple[str, bool]
+
+
+def judge_coverage(view: View, record: api.VolumeRecord, now_ns: int) -> api.Coverage:
+    """Return the state of the backups of one volume or folder."""
+    spec, status = find_lead_writer(view, record), record.backup
+    policy = policy_of_data(view, record, spec)
+    what = describe_data(view, record.name)
+    coverage = _judge_status(view, status, policy, now_ns)
+    coverage.name, coverage.alias = record.name, alias_of(view, record.name)
+    coverage.node_id = record.node_id
+    coverage.hostname = records.node_name(view, record.name, record.node_id)
+    if spec is None:
+        return coverage
+    coverage.service_name, coverage.stack = spec.annotations.name, stack_of(spec.annotations.labels)
+    coverage.is_excluded = is_excluded(spec)
+    if policy is not None:
+        complaints = _list_complaints(view, status, coverage, what, now_ns)
+        coverage.problem, coverage.is_warning = next(complaints, ("", False))
+    elif status.planned_at_ns and not coverage.is_excluded:
+        coverage.problem = (
+            f"The {what} is no longer backed up. Bring back its labels or a default target. If "
+            f"you want no backups, give {coverage.service_name} the label "
+            f"{BACKUP.label}={NO_BACKUP}."
+        )
+    return coverage
+
+
+def judge_service_coverage(view: View, service: api.Service, now_ns: int) -> list[api.Coverage]:
+    return [judge_coverage(view, row, now_ns) for row in data_of_service(view, service)]
+
+
+def judge_state_coverage(view: View, now_ns: int) -> api.Coverage:
+    """Return the state of the backups of the cluster's own state."""
+    policy, target = policy_of(view, api.ServiceSpec()), default_target(view)
+    statuses = [row.state_backup for row in ([target] if target else view.rows(api.BackupTarget))]
+    status = max(statuses, key=lambda one: one.last.taken_at_ns, default=api.BackupStatus())
+    coverage = _judge_status(view, status, policy, now_ns)
+    coverage.alias = "the cluster's state"
+    if policy is not None:
+        complaints = _list_complaints(view, status, coverage, "cluster's state", now_ns)
+        coverage.problem, coverage.is_warning = next(complaints, ("", False))
+    return coverage
+
+
+def policy_of_data(
+    view: View, record: api.VolumeRecord, lead: api.ServiceSpec | None
+) -> Policy | None:
+    """Return how the data is backed up, given the result of `find_lead_writer`."""
+    return policy_of(view, lead) if lead is not None and can_back_up(view, record) else None
+
+
+def target_of_last(view: View, status: api.BackupStatus) -> api.BackupTarget | None:
+    """Return the target that has the latest backup, or None if there is none or it is gone."""
+    if not status.HasField("last") or status.is_missing:
+        return None
+    target = view.get_by_name(api.BackupTarget, status.target_name)
+    # 0.2.0 has stored only the target's name.
+    if target is None or status.target_id not in ("", target.id):
+        return None
+    return None if target.node_id and view.node(target.node_id) is None else target
+
+
+def has_backup(view: View, record: api.VolumeRecord) -> bool:
+    return target_of_last(view, record.backup) is not None
+
+
+def is_current(view: View, status: api.BackupStatus) -> bool:
+    """Return False if the cluster was restored since. The old one may have made later backups."""
+    # 0.2.0 has stored no incarnation, and a cluster begins with the first one.
+    return (status.incarnation or 1) == (view.incarnation or 1)
+
+
+def _judge_status(
+    view: View, status: api.BackupStatus, policy: Policy | None, now_ns: int
+) -> api.Coverage:
+    coverage = api.Coverage(planned_target=policy.target_name if policy else "")
+    if (target := target_of_last(view, status)) is not None:
+        coverage.last.CopyFrom(status.last)
+        coverage.last_target = target.name
+        is_reachable = not (target.node_id and is_down(view.node(target.node_id)))
+        schedule = policy.schedule if policy else ""
+        coverage.is_recent = is_reachable and _is_recent(status.last.taken_at_ns, schedule, now_ns)
+    return coverage
+
+
+def _is_recent(taken_at_ns: int, schedule: str, now_ns: int) -> bool:
+    if now_ns < taken_at_ns + _RECENT_NS:
+        return True
+    return bool(schedule) and now_ns < next_time_ns(
+        schedule, "UTC", next_time_ns(schedule, "UTC", taken_at_ns)
+    )
+
+
+def _list_complaints(
+    view: View, status: api.BackupStatus, coverage: api.Coverage, what: str, now_ns: int
+) -> Iterator[_Complaint]:
+    """Yield the reasons why data isn't backed up as planned, worst first."""
+    name = coverage.planned_target
+    target = view.get_by_name(api.BackupTarget, name)
+    if target is None:
+        remedy = "Add it with `swarmctl backup-target add`."
+        yield f"Nothing is backed up, because the target {name} doesn't exist. {remedy}", True
+        return
+    if target.node_id and view.node(target.node_id) is None:
+        remedy = f"Run `swarmctl backup-target rm {name}`, and add another target."
+        yield f"The {what} has no backup, because the node of {name} was removed. {remedy}", False
+    if status.error:
+        has = describe_backup(status if coverage.last_target else api.BackupStatus(), now_ns)
+        yield f"The backup of {what} failed. {status.error.rstrip('.')}. It has {has}.", False
+    if status.damage:
+        remedy = "The next backup checks all data in the repository."
+        yield f"Backups of {what} may be lost. {status.damage.rstrip('.')}. {remedy}", False
+    if coverage.name and target.node_id == coverage.node_id:
+        reason = f"the target {name} is on the same node"
+        remedy = f"Run `swarmctl volume move {coverage.alias}`."
+        yield f"The {what} can't be backed up, because {reason}. {remedy}", True
+    if status.warning:
+        yield f"The {what} was backed up, with a warning: {status.warning}", True
