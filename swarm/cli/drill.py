@@ -24,12 +24,13 @@ _WORD_BY_RESULT = {
     api.DRILL_RESULT_SURVIVES: "survives",
     api.DRILL_RESULT_ACCEPTED: "accepted",
     api.DRILL_RESULT_GAP: "gap",
+    api.DRILL_RESULT_NEEDS_RESTORE: "needs a restore",
     api.DRILL_RESULT_STAYS_DOWN: "stays down",
 }
 _COLUMNS = (Column("Lose", "LOSE"), Column("Result", "RESULT"), Column("Findings", "FINDINGS"))
 # In a longer drill, the losses without findings are only counted.
 _LOSSES_LISTED_MAX = 10
-_RESULT_WIDTH = len("STAYS DOWN   ")
+_RESULT_WIDTH_MIN = len("STAYS DOWN")
 _TEXT_WIDTH_MIN = 40
 
 
@@ -46,7 +47,9 @@ _TEXT_WIDTH_MIN = 40
 )
 @flags.format_option()
 @flags.list_option("--lose", help="Try only the loss of these nodes together, such as n1,n2")
-@flags.docker_bool_option("--strict", help="Also exit with 2 if a service would have a gap")
+@flags.docker_bool_option(
+    "--strict", help="Also exit with 2 if a service would have a gap or need a restore"
+)
 @click.option("--timeout", type=flags.DURATION, default="1m", help="Give up after this time")
 @click.pass_obj
 def drill(
@@ -77,8 +80,8 @@ def drill(
             f"The drill tried only {len(losses)} of {overview.losses_planned} losses within "
             f"{format_duration(timeout)}. Raise --timeout."
         )
-    failing = api.DRILL_RESULT_GAP if strict else api.DRILL_RESULT_STAYS_DOWN
-    if any(loss.result >= failing for loss in losses):
+    interruptions = (api.DRILL_RESULT_GAP, api.DRILL_RESULT_NEEDS_RESTORE) if strict else ()
+    if any(loss.result in (api.DRILL_RESULT_STAYS_DOWN, *interruptions) for loss in losses):
         raise click.exceptions.Exit(EXIT_NOT_SURVIVED)
 
 
@@ -102,12 +105,14 @@ def _format_table(losses: Sequence[api.Loss]) -> Iterator[str]:
     is_short = len(losses) <= _LOSSES_LISTED_MAX
     shown = sorted((loss for loss in losses if is_short or loss.findings), key=lambda x: x.name)
     width = max(map(len, ["LOSE", *(loss.name for loss in shown)])) + 3
+    words = (word for loss in shown for word, _ in _merge_findings(loss.findings))
+    result_width = max([_RESULT_WIDTH_MIN, *map(len, words)]) + 3
     if shown:
-        yield f"{'LOSE':{width}}{'RESULT':{_RESULT_WIDTH}}WHY"
+        yield f"{'LOSE':{width}}{'RESULT':{result_width}}WHY"
     for loss in shown:
         name, previous = loss.name, ""
         for word, text in _merge_findings(loss.findings) or [(_WORD_BY_RESULT[loss.result], "")]:
-            head = f"{name:{width}}{word if word != previous else '':{_RESULT_WIDTH}}"
+            head = f"{name:{width}}{word if word != previous else '':{result_width}}"
             yield _wrap(head, text).rstrip()
             name, previous = "", word
 
@@ -147,6 +152,7 @@ def _summarize(losses: Sequence[api.Loss]) -> str:
     exceptions = [
         f"{count} with {what}"
         for count, what in (
+            (counts[api.DRILL_RESULT_NEEDS_RESTORE], "a restore"),
             (counts[api.DRILL_RESULT_GAP], "a gap"),
             (counts[api.DRILL_RESULT_ACCEPTED], "accepted findings"),
         )

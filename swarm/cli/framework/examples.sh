@@ -193,22 +193,34 @@ swarmctl volume prune --force
 
 swarmctl service create --name db --constraint node.hostname!=n3 --mount src=orders,dst=/data swarm/demo
 echo "correct horse battery staple" >backup-password
-# Keep backups on node n3. Store a copy of the password outside the cluster
+# Back up everything to node n3 every night. Store a copy of the password outside the cluster
 swarmctl backup-target add --password-file backup-password spare node:n3
+# Back up at 3:00 UTC instead
+swarmctl backup-target update --schedule "0 3 * * *" spare
 # List the places that volumes can be backed up to
 swarmctl backup-target ls
 # Back up a volume while its service runs
-swarmctl volume backup --to spare orders
+swarmctl volume backup orders
 # List the backups of a volume
 swarmctl volume backups orders
 # Return to the latest backup, without asking. The present data is kept
 swarmctl volume restore --force orders
 # Move a volume and its service to another node
 swarmctl volume move orders
+swarmctl volume backup orders
+# Delete the backups from before the restore, without asking
+swarmctl backup-target prune --force spare/db
+swarmctl service create --name blog_db --label com.docker.stack.namespace=blog --constraint node.hostname!=n3 --mount src=blog_data,dst=/data swarm/demo
+# Back up all volumes of a stack at one instant
+swarmctl stack backup blog
+# List the backups of a stack
+swarmctl stack backups blog
+# Return all volumes of a stack to its latest backup, without asking
+swarmctl stack restore --force blog
 # Forget a target. The backups in it stay
 swarmctl backup-target rm spare
-swarmctl service rm db
-until swarmctl volume rm --force orders; do sleep 1; done
+swarmctl service rm db blog_db
+until swarmctl volume rm --force orders blog_data; do sleep 1; done
 
 mkdir shop && cd shop
 cat >Dockerfile <<'END'

@@ -11,18 +11,29 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.cli.volume import transfers
+from swarm.client import Client
+from swarm.client.operations.transfer_previews import describe_left_out, describe_services
 from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size, truncate_id
 
-_COLUMNS = (
+BACKUP_COLUMNS = (
     Column("ID", "ID", truncate_id),
     Column("TakenAt", "TAKEN AT"),
     Column("TakenSince", "TAKEN"),
     Column("Size", "SIZE"),
+)
+_COLUMNS = (
+    *BACKUP_COLUMNS,
     Column("Node", "NODE"),
     Column("Volumes", "VOLUMES"),
+    Column("Series", "SERIES", truncate_id),
+    Column("Ended", "ENDED"),
+    Column("StackBackup", "STACK BACKUP", truncate_id),
 )
 
+to_flag = click.option(
+    "--to", type=flags.TARGET, help="Back up to this target (default: that of scheduled backups)"
+)
 from_flag = click.option(
     "--from",
     "origin",
@@ -35,11 +46,9 @@ from_flag = click.option(
     "backup",
     help="Back up a volume while its tasks run",
     epilog="The tasks are paused for a moment. Volumes that a task mounts together are backed up "
-    "together. For backups on a schedule, give the service the label swarm.backup=TARGET.",
+    "together. VOLUME can also be a folder that the label swarm.backup.folders names.",
 )
-@click.option(
-    "--to", type=flags.TARGET, help="Back up to this target (default: the label swarm.backup)"
-)
+@to_flag
 @transfers.transfer_flags
 @click.argument("name", metavar="VOLUME")
 @click.pass_obj
@@ -53,22 +62,41 @@ def backup(
     quiet: bool,
     plan: bool,
 ) -> int | None:
-    client, kind = session.client, api.TRANSFER_KIND_BACKUP
+    kind = api.TRANSFER_KIND_BACKUP
     request = api.CreateTransferRequest(kind=kind, volume=name, node=node or "", origin=to or "")
+    return run_backup(session.client, request, cancel=cancel, detach=detach, quiet=quiet, plan=plan)
+
+
+def run_backup(
+    client: Client,
+    request: api.CreateTransferRequest,
+    *,
+    cancel: bool,
+    detach: bool,
+    quiet: bool,
+    plan: bool,
+) -> int | None:
+    """Make, plan or cancel the backup of a volume or a stack, and return the exit code."""
     if cancel:
         return transfers.cancel_transfers(client, request, plan=plan)
-    if plan:
-        view = transfers.preview_transfer(client, request)
-        names = name_volumes(view.transfer.volumes, view.transfer)
-        place = f"{view.target_name}/{view.transfer.repository}"
-        pauses = transfers.describe_services(view, "are paused for up to swarm.snapshot.max-pause")
-        return transfers.print_transfer_plan(
-            [f"Back up {names} on {view.hostname} to {place}.", *pauses]
-        )
-    return transfers.run_transfer(client, request, detach=detach, quiet=quiet)
+    if not plan:
+        return transfers.run_transfer(client, request, detach=detach, quiet=quiet)
+    parts = transfers.preview_parts(client, request)
+    lines = [
+        f"Back up {name_volumes(view.transfer.volumes, view.transfer)} on {view.hostname} to "
+        f"{view.target_name}/{view.transfer.repository}."
+        for view in parts
+    ]
+    pauses = describe_services(parts, "are paused for up to swarm.snapshot.max-pause")
+    return transfers.print_transfer_plan([*lines, *describe_left_out(parts), *pauses])
 
 
-@docker_command("backups", help="List the backups of a volume, newest first")
+@docker_command(
+    "backups",
+    help="List the backups of a volume, newest first",
+    epilog="A backup expires only older backups of its own series. A series that has ended stays "
+    "until `swarmctl backup-target prune` deletes it.",
+)
 @from_flag
 @transfers.node_flag
 @flags.format_option()
@@ -93,11 +121,19 @@ def backups(
 
 
 def _to_row(found: api.VolumeBackup) -> dict[str, object]:
+    return backup_fields(found) | {
+        "Node": found.hostname,
+        "Series": found.series,
+        "Ended": found.has_series_ended,
+        "StackBackup": found.part.set_id,
+    }
+
+
+def backup_fields(found: api.VolumeBackup | api.StackBackup) -> dict[str, object]:
     return {
         "ID": found.id,
         "TakenAt": transfers.format_time(found.taken_at_ns),
         "TakenSince": time_ago(found.taken_at_ns),
         "Size": human_size(found.size_bytes, 3) if found.size_bytes else "",
-        "Node": found.hostname,
         "Volumes": name_volumes(found.volumes),
     }

@@ -135,11 +135,7 @@ def ls(
         rows = list({row["Name"]: row for row in rows}.values())
     print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
     if not (quiet or format):
-        print_warnings(
-            f"The last backup of {_place_of(found)} {what}"
-            for found in volumes
-            if (what := _describe_backup_problem(found.backup))
-        )
+        print_warnings(dict.fromkeys(v.coverage.problem for v in volumes if v.coverage.problem))
 
 
 @volume.command("inspect", help="Display detailed information on one or more volumes")
@@ -309,7 +305,7 @@ def _to_row(found: api.Volume) -> dict[str, object]:
         "Driver": found.driver,
         "Name": shown_name(found),
         "Node": found.hostname,
-        "LastBackup": _describe_last_backup(found.backup),
+        "LastBackup": _describe_last_backup(found.coverage),
         "Status": found.status,
         "Mountpoint": found.mountpoint,
         "Scope": "local",
@@ -317,17 +313,15 @@ def _to_row(found: api.Volume) -> dict[str, object]:
     }
 
 
-def _describe_last_backup(status: api.BackupStatus) -> str:
-    last = f"{status.target_name}, {time_ago(status.last.taken_at_ns)}" if status.last.id else ""
-    if not status.error:
-        return last
-    return f"{last} (a later one failed)" if last else f"failed, {time_ago(status.attempted_at_ns)}"
-
-
-def _describe_backup_problem(status: api.BackupStatus) -> str:
-    if status.error:
-        return f"failed: {status.error}"
-    return status.warning and f"has a problem: {status.warning}"
+def _describe_last_backup(coverage: api.Coverage) -> str:
+    if not coverage.last_target:
+        if coverage.planned_target or coverage.problem:
+            return "none" if coverage.problem else "none yet"
+        return "left out" if coverage.is_excluded else ""
+    last = f"{coverage.last_target}, {time_ago(coverage.last.taken_at_ns)}"
+    if coverage.problem:
+        return f"{last} (see the warning)"
+    return last if coverage.is_recent else f"{last} (old or unreachable)"
 
 
 def _kept_row(folder: api.KeptFolder) -> dict[str, object]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-import time
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 
 import click
 
@@ -10,80 +12,150 @@ from swarm import api
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
-from swarm.cli.service.wait import new_display
 from swarm.cli.volume import transfers
 from swarm.client import Client, SwarmError
-from swarm.client.operations.transfers import wait_for_transfer
-from swarm.client.operations.volumes import shown_name
+from swarm.client.operations.backups import find_lost_stacks, list_lost
+from swarm.client.operations.transfer_previews import advise_switching_off, list_warnings
+from swarm.client.operations.transfers import check_succeeded
+from swarm.model.settings import BACKUP, NO_BACKUP
 from swarm.model.units import join_names
-
-# A new leader needs some seconds to mark the nodes that don't answer as down.
-_SETTLE_S = 60.0
-_POLL_S = 0.5
 
 
 def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int | None:
-    """Restore each lost volume from its latest backup. One that fails doesn't stop the others."""
-    lost = _list_lost(client)
+    """Restore all lost data. A restore that fails doesn't stop the others.
+
+    A stack that has lost all its data returns to its latest whole backup. Any other volume returns
+    to its own latest backup.
+    """
+    lost = list_lost(client)
     if not lost:
         click.echo("No volume is on a node that is down or was removed.")
         return EXIT_NOTHING_TO_DO if plan else None
-    places = [f"{shown_name(one)} of {one.hostname}" for one in lost]
+    places = [_place_of(one) for one in lost if not _is_left_out(one)]
     summary = f"Restore these volumes on other nodes: {join_names(places, len(places))}."
-    advice = transfers.advise_switching_off(one.hostname for one in lost)
+    advice = advise_switching_off(one.hostname for one in lost)
+    if not places:
+        raise CliError("\n".join(map(_advise_on_left_out, lost)))
     if plan:
-        return transfers.print_transfer_plan([summary, advice])
+        left_out = map(_advise_on_left_out, filter(_is_left_out, lost))
+        return transfers.print_transfer_plan([summary, *left_out, advice])
     if force:
         click.echo(advice)
     else:
         loss = "Their services lose what is newer than the backups."
         require_consent(f"{summary} {loss}\n{advice}", "--force")
-    errors: list[str] = []
-    services: list[str] = []
-    restored: set[tuple[str, str]] = set()
-    for volume in lost:
-        if (volume.name, volume.node_id) not in restored:
-            try:
-                view = _restore_group(client, volume, quiet=quiet)
-            except SwarmError as error:
-                errors.append(f"{shown_name(volume)} of {volume.hostname}: {error.reason}")
-            else:
-                restored |= {(name, volume.node_id) for name in view.transfer.volumes}
-                services += view.services
-                click.echo(transfers.describe_result(view))
-    if errors:
-        again = (
-            "Restore each with `swarmctl volume restore VOLUME`, or all with --lost. If a volume "
-            "has no backup, `swarmctl volume abandon VOLUME` lets its service start without it."
-        )
-        raise CliError("\n".join(["Some volumes weren't restored.", *errors, again]))
+    recovery = _Recovery(client, lost, quiet)
+    recovery.finish_running()
+    for stack in find_lost_stacks(client, recovery.lost):
+        recovery.restore_stack(stack)
+    recovery.restore_groups()
+    recovery.check_complete()
     # A service may depend on another one, so none is awaited before all have their data.
-    return transfers.show_restart(client, services, quiet=quiet)
+    return transfers.show_restart(client, recovery.services, quiet=quiet)
 
 
-def _list_lost(client: Client) -> list[api.Volume]:
-    deadline = time.monotonic() + _SETTLE_S
-    while True:
-        nodes = (view.node for view in client.nodes.list())
-        down = [n.description.hostname for n in nodes if n.status.state == api.NODE_STATE_DOWN]
-        listed = client.volumes.list()
-        if len(listed.missing_nodes) <= len(down):
-            return sorted((one for one in listed.volumes if one.is_lost), key=lambda one: one.name)
-        if time.monotonic() > deadline:
-            raise CliError(
-                "Some nodes neither answer nor are down, so their volumes may not be lost. See "
-                "`swarmctl node ls`."
+@dataclass
+class _Recovery:
+    client: Client
+    # The data that is still to be restored.
+    lost: list[api.Coverage]
+    quiet: bool
+    services: list[str] = field(default_factory=list[str])
+    errors: list[str] = field(default_factory=list[str])
+
+    def finish_running(self) -> None:
+        """Wait for the restores that an interrupted command has left running."""
+        for view in self.client.transfers.list():
+            is_restore = view.transfer.kind == api.TRANSFER_KIND_RESTORE
+            if is_restore and view.node_down and not view.transfer.ended_at_ns:
+                # If it has failed, its volumes are still lost, and get another attempt.
+                ended = transfers.follow_parts(self.client, [view], quiet=self.quiet)
+                self._record([one for one in ended if not one.transfer.error])
+
+    def restore_stack(self, stack: str) -> None:
+        own = [one for one in self.lost if one.stack == stack and not _is_left_out(one)]
+        # The latest backup of a single group shows one instant, and may be newer than the stack's.
+        if len({one.last.id or one.name for one in own}) == 1:
+            return
+        with self._attempt(f"stack {stack}", own):
+            listed = self.client.volumes.list_backups(api.ListBackupsRequest(stack=stack))
+            if any(one.is_whole for one in listed.stack_backups):
+                request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=stack)
+                parts = self._restore(request)
+                print_warnings(_warn_of_newer(own, parts))
+
+    def restore_groups(self) -> None:
+        while data := next((one for one in self.lost if not _is_left_out(one)), None):
+            self.lost.remove(data)
+            request = api.CreateTransferRequest(
+                kind=api.TRANSFER_KIND_RESTORE, volume=data.name, node=data.node_id
             )
-        time.sleep(_POLL_S)
+            with self._attempt(_place_of(data), []):
+                self._restore(request)
+
+    def check_complete(self) -> None:
+        lines = [_advise_on_left_out(one) for one in self.lost]
+        if self.errors:
+            again = (
+                "Restore each with `swarmctl volume restore VOLUME`, or all with --lost. If a "
+                "volume has no backup, `swarmctl volume abandon VOLUME` lets its service start "
+                "without it."
+            )
+            lines = [*self.errors, again, *lines]
+        if lines:
+            raise CliError("\n".join(["Some volumes weren't restored.", *lines]))
+
+    @contextmanager
+    def _attempt(self, subject: str, data: Sequence[api.Coverage]) -> Generator[None]:
+        """Note an error of the block, and then make no other attempt for `data`."""
+        try:
+            yield
+        except SwarmError as error:
+            self.errors.append(f"{subject}: {error.reason}")
+            self.lost = [one for one in self.lost if one not in data]
+
+    def _restore(self, request: api.CreateTransferRequest) -> Sequence[api.TransferView]:
+        parts = self.client.transfers.create_set(request)
+        click.echo(transfers.describe_restore(parts))
+        print_warnings(list_warnings(parts))
+        parts = transfers.follow_parts(self.client, parts, quiet=self.quiet)
+        check_succeeded(*parts)
+        self._record(parts)
+        return parts
+
+    def _record(self, parts: Sequence[api.TransferView]) -> None:
+        for view in parts:
+            restored = {(name, view.transfer.node_id) for name in view.transfer.volumes}
+            self.lost = [one for one in self.lost if (one.name, one.node_id) not in restored]
+            self.services += view.services
+            click.echo(transfers.describe_result(view))
 
 
-def _restore_group(client: Client, volume: api.Volume, *, quiet: bool) -> api.TransferView:
-    request = api.CreateTransferRequest(
-        kind=api.TRANSFER_KIND_RESTORE, volume=volume.name, node=volume.node_id
-    )
-    view, display = client.transfers.create(request), new_display(quiet=quiet)
-    click.echo(transfers.describe_restore(view))
-    print_warnings(filter(None, [view.transfer.warning]))
-    return wait_for_transfer(
-        client, view.transfer.id, lambda now: transfers.show_transfer(display, now)
+def _warn_of_newer(lost: Sequence[api.Coverage], parts: Sequence[api.TransferView]) -> list[str]:
+    taken_at_ns = {
+        name: view.transfer.backup.taken_at_ns for view in parts for name in view.transfer.volumes
+    }
+    ids = {view.transfer.backup.id for view in parts}
+    return [
+        f"{one.alias} has a newer backup, which may not fit the stack's other volumes. See "
+        f"`swarmctl volume backups {one.alias}`."
+        for one in lost
+        if one.name in taken_at_ns and one.last.id not in ids
+        if one.last.taken_at_ns > taken_at_ns[one.name]
+    ]
+
+
+def _is_left_out(data: api.Coverage) -> bool:
+    return data.is_excluded and not data.last_target
+
+
+def _place_of(data: api.Coverage) -> str:
+    return f"{data.alias or data.name} of {data.hostname}"
+
+
+def _advise_on_left_out(data: api.Coverage) -> str:
+    return (
+        f"{_place_of(data)} has no backup, because {data.service_name} has the label "
+        f"{BACKUP.label}={NO_BACKUP}. To start the service without this data, run "
+        f"`swarmctl volume abandon {data.alias}`."
     )

@@ -9,6 +9,7 @@ from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
+from swarm.client.operations.transfer_previews import describe_services
 from swarm.model.transfers import name_volumes
 
 
@@ -42,7 +43,7 @@ def move(
             name_volumes(view.transfer.volumes, view.transfer),
             view.to_hostname or "another node",
         )
-        stops = transfers.describe_services(view, "stop while the last changes are copied")
+        stops = describe_services([view], "stop while the last changes are copied")
         return transfers.print_transfer_plan(
             [f"Move {names} from {view.hostname} to {to}.", *stops]
         )

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import click
 
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import EXIT_USAGE, CliError
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
 from swarm.cli.volume.backups import from_flag
 from swarm.cli.volume.lost import restore_lost
-from swarm.model.transfers import name_volumes
+from swarm.client.operations.transfer_previews import list_restore_effects, list_restore_warnings
+
+force_flag = flags.docker_bool_option(
+    "--force", "-f", help="Don't ask before present data is replaced"
+)
 
 
 @docker_command(
@@ -21,7 +27,8 @@ from swarm.model.transfers import name_volumes
     usage="[OPTIONS] VOLUME [BACKUP]",
     help="Restore a volume from its latest backup, or from BACKUP",
     epilog="The tasks stop only after the download. The data that is replaced is kept, and "
-    "`volume ls --kept` lists it. If the volume's node is down, another node gets the volume.",
+    "`volume ls --kept` lists it. If the volume's node is down, another node gets the volume. "
+    "VOLUME can also be a folder that the label swarm.backup.folders names.",
 )
 @click.option(
     "--as", "as_name", type=flags.STRING, help="Restore into the volume with this name instead"
@@ -30,7 +37,7 @@ from swarm.model.transfers import name_volumes
 @click.option("--to", type=flags.NODE, help="Restore on this node (default: the volume's node)")
 @click.option("--kept", type=flags.STRING, help="Restore this ID from `volume ls --kept` instead")
 @flags.docker_bool_option("--lost", help="Restore all volumes whose nodes are down or were removed")
-@flags.docker_bool_option("--force", "-f", help="Don't ask before present data is replaced")
+@force_flag
 @transfers.transfer_flags
 @click.argument("name", metavar="VOLUME", required=False)
 @click.argument("backup_id", metavar="BACKUP", required=False)
@@ -73,28 +80,33 @@ def restore(
     if cancel:
         return transfers.cancel_transfers(client, request, plan=plan)
     view = transfers.preview_transfer(client, request)
-    lines = _list_effects(view)
-    if plan:
-        return transfers.print_transfer_plan(lines)
-    if view.replaced and not force:
-        require_consent("\n".join(lines), "--force")
-    elif not quiet:
-        click.echo("\n".join(lines))
+    if code := confirm_restore([view], force=force, quiet=quiet, plan=plan):
+        return code
     # A newer backup may have been made while the user was reading.
     request.backup_id = view.transfer.backup.id
     return transfers.run_transfer(client, request, detach=detach, quiet=quiet)
 
 
-def _list_effects(view: api.TransferView) -> list[str]:
-    lines = [transfers.describe_restore(view)]
-    if view.replaced:
-        lines.append(
-            f"This replaces the present data of {name_volumes(view.replaced, view.transfer)}, "
-            f"which stays on {view.hostname}."
-        )
-        if view.node_down:
-            lines += transfers.describe_services(view, f"start on {view.to_hostname}")
-            lines.append(transfers.advise_switching_off([view.hostname]))
-        else:
-            lines += transfers.describe_services(view, "stop while the data is replaced")
-    return [*lines, *filter(None, [view.transfer.warning])]
+def confirm_restore(
+    parts: Sequence[api.TransferView],
+    notes: Sequence[str] = (),
+    *,
+    force: bool,
+    quiet: bool,
+    plan: bool,
+) -> int | None:
+    """Show a restore's preview, and raise CliError unless the user agrees to replace data.
+
+    With `plan`, return the exit code instead of asking.
+    """
+    lines = [transfers.describe_restore(parts), *list_restore_effects(parts), *notes]
+    warnings = list_restore_warnings(parts)
+    if plan:
+        return transfers.print_transfer_plan([*lines, *warnings])
+    if any(view.replaced for view in parts) and not force:
+        require_consent("\n".join([*lines, *warnings]), "--force")
+        return None
+    if not quiet:
+        click.echo("\n".join(lines))
+    print_warnings(warnings)
+    return None

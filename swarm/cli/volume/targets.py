@@ -2,25 +2,64 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
 
 import click
 
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import act_on_each
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_warnings
 from swarm.cli.framework.passwords import read_password
+from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, print_list, tabulate, time_ago
+from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.create import read_env_files
+from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
 from swarm.cli.service.values import to_map
+from swarm.cli.volume.transfers import format_time, print_transfer_plan
+from swarm.client import Client
+from swarm.client.operations.transfer_previews import advise_on_folders
+from swarm.model.messages import copy_with
+from swarm.model.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
+from swarm.model.transfers import NODE_SCHEME, name_volumes
+from swarm.model.units import human_size, truncate_id
+from swarm.model.volumes import is_folder
 
 _COLUMNS = (
     Column("ID", "ID", default=False),
     Column("Name", "NAME"),
     Column("Location", "LOCATION"),
+    Column("Default", "DEFAULT"),
+    Column("Schedule", "SCHEDULE"),
+    Column("Keep", "KEEP", default=False),
+    Column("LastStateBackup", "LAST STATE BACKUP"),
     Column("CreatedSince", "CREATED"),
+)
+# Nodes measure their volumes in the background. The summary leaves out a size that takes longer.
+_MEASURE_S, _MEASURE_POLL_S = 3.0, 0.25
+
+_settings_flags = flags.option_group(
+    flags.list_option(
+        "--env-file", help="Read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from a file"
+    ),
+    flags.docker_bool_option(
+        "--default",
+        "is_default",
+        default=None,
+        help="Back up all volumes and the cluster's state to this target",
+    ),
+    click.option(
+        "--schedule",
+        type=flags.STRING,
+        help=f"Back up at these times, as a cron expression in UTC ({BACKUP_SCHEDULE.default})",
+    ),
+    click.option(
+        "--keep", type=flags.STRING, help=f"Keep this many backups ({BACKUP_KEEP.default})"
+    ),
 )
 
 backup_target = DockerGroup("backup-target", help="Manage where volumes are backed up to")
@@ -29,33 +68,79 @@ backup_target = DockerGroup("backup-target", help="Manage where volumes are back
 @backup_target.command(
     "add",
     help="Add an S3 bucket or a node as a place for backups",
-    epilog="LOCATION is s3:https://HOST/BUCKET or node:HOSTNAME. The password encrypts the "
-    "backups. Keep a copy of it outside the cluster, because nobody can restore without it.",
+    epilog="LOCATION is s3:https://HOST/BUCKET or node:HOSTNAME. If the cluster has no default "
+    "target, this one becomes the default, unless you pass --default=false. The password encrypts "
+    "the backups. Keep a copy of it outside the cluster, because nobody can restore without it.",
 )
 @click.option(
     "--password-file", type=flags.STRING, help="Read the password from a file (default: ask for it)"
 )
-@flags.list_option(
-    "--env-file", help="Read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from a file"
-)
+@_settings_flags
 @click.argument("name")
 @click.argument("location")
 @click.pass_obj
 def add(
-    session: Session, name: str, location: str, password_file: str | None, env_file: Sequence[str]
+    session: Session,
+    name: str,
+    location: str,
+    password_file: str | None,
+    env_file: Sequence[str],
+    is_default: bool | None,
+    schedule: str | None,
+    keep: str | None,
 ) -> None:
     request = api.CreateBackupTargetRequest(
         name=name,
         location=location,
         environment=to_map(read_env_files(env_file, session.environment)),
         password=read_password(password_file, "password", confirm=True),
+        is_default=is_default,
+        schedule=schedule or "",
+        keep=keep or "",
     )
-    click.echo(session.client.backup_targets.create(request).name)
+    target = session.client.backup_targets.create(request)
+    click.echo(target.name)
+    _print_summary(session.client, target)
     click.echo(
-        "Keep the password outside the cluster. Without it, nobody can restore these backups.\n"
-        f"To back up a service's volumes every day, give it the label swarm.backup={name}.",
+        "Keep the password outside the cluster. Without it, nobody can restore these backups.",
         err=True,
     )
+
+
+@backup_target.command(
+    "update",
+    help="Change the keys, schedule or retention of a target, or make it the default",
+    epilog="New keys replace the old ones only if they open the target. A service's labels come "
+    "before --schedule and --keep.",
+)
+@_settings_flags
+@click.argument("reference", metavar="TARGET")
+@click.pass_obj
+def update(
+    session: Session,
+    reference: str,
+    env_file: Sequence[str],
+    is_default: bool | None,
+    schedule: str | None,
+    keep: str | None,
+) -> None:
+    environment = to_map(read_env_files(env_file, session.environment))
+    if env_file and not environment:
+        raise CliError("The --env-file sets no variable, so nothing was changed.")
+    if not (environment or schedule or keep) and is_default is None:
+        raise CliError("Give --env-file, --default, --schedule or --keep.", EXIT_USAGE)
+    request = api.UpdateBackupTargetRequest(
+        reference=reference,
+        environment=environment,
+        is_default=is_default,
+        schedule=schedule or "",
+        keep=keep or "",
+    )
+    answer = session.client.backup_targets.update(request)
+    click.echo(answer.backup_target.name)
+    print_warnings(answer.warnings)
+    if is_default:
+        _print_summary(session.client, answer.backup_target)
 
 
 @backup_target.command("ls", aliases=("list",), help="List backup targets")
@@ -63,8 +148,12 @@ def add(
 @flags.quiet_option("Only display names")
 @click.pass_obj
 def ls(session: Session, format: str | None, quiet: bool) -> None:
-    targets = sorted(session.client.backup_targets.list(), key=lambda target: target.name)
-    print_list(map(_to_row, targets), _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+    calls = session.client.backup_targets
+    state = next((one for one in calls.list_coverage() if not one.name), api.Coverage())
+    rows = [_to_row(one, state) for one in sorted(calls.list(), key=lambda target: target.name)]
+    print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+    if state.problem and not (quiet or format):
+        print_warnings([state.problem])
 
 
 @backup_target.command(
@@ -77,13 +166,135 @@ def ls(session: Session, format: str | None, quiet: bool) -> None:
 @click.argument("references", metavar="TARGET", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, references: tuple[str, ...]) -> None:
-    act_on_each(references, session.client.backup_targets.remove)
+    act_on_each(references, lambda one: print_warnings(session.client.backup_targets.remove(one)))
 
 
-def _to_row(target: api.BackupTarget) -> dict[str, object]:
+@backup_target.command(
+    "prune",
+    usage="[OPTIONS] TARGET/SERVICE [SERIES...]",
+    help="Delete the backups of a service's series that have ended",
+    epilog="A series ends when its volume is restored, lost or removed, and its backups then never "
+    "expire. Without SERIES, all ended series are deleted. `swarmctl volume backups --from "
+    "TARGET/SERVICE` lists them.",
+)
+@flags.docker_bool_option("--force", "-f", help="Do not prompt for confirmation")
+@plan_flag
+@click.argument("origin", metavar="TARGET/SERVICE")
+@click.argument("series", metavar="SERIES", nargs=-1)
+@click.pass_obj
+def prune(
+    session: Session, origin: str, series: Sequence[str], force: bool, plan: bool
+) -> int | None:
+    calls = session.client.backup_targets
+    request = api.PruneBackupsRequest(origin=origin, series=series)
+    found = calls.prune(copy_with(request, dry_run=True))
+    if not found:
+        click.echo(f"No series in {origin} has ended.")
+        return EXIT_NOTHING_TO_DO if plan else None
+    ended = list(dict.fromkeys(one.series for one in found))
+    lines = [f"This deletes these backups from {origin}:"]
+    lines += [_describe_series([one for one in found if one.series == key]) for key in ended]
+    if plan:
+        return print_transfer_plan(lines)
+    if force:
+        click.echo("\n".join(lines))
+    else:
+        require_consent("\n".join(lines), "--force")
+    # Another series may have ended while the user was reading.
+    request.series[:] = ended
+    click.echo(f"Deleted {_count(len(calls.prune(request)), 'backup')}.")
+    return None
+
+
+def _describe_series(backups: Sequence[api.VolumeBackup]) -> str:
+    last = backups[-1]
+    return (
+        f"  series {truncate_id(last.series)}: {_count(len(backups), 'backup')} of "
+        f"{name_volumes(last.volumes)}, the newest from {format_time(last.taken_at_ns)}"
+    )
+
+
+def _print_summary(client: Client, target: api.BackupTarget) -> None:
+    """Say on stderr what the target gets from now on, and what it doesn't."""
+    coverage = client.backup_targets.list_coverage()
+    planned = [one for one in coverage if one.name and one.planned_target == target.name]
+    copied = [one for one in planned if one.node_id != target.node_id]
+    lines = [_describe_plan(target), *_tabulate_stacks(client, copied)]
+    if target.is_default:
+        folders = [one for one in coverage if is_folder(one.name) and not one.planned_target]
+        lines += advise_on_folders(one.name for one in folders if not one.is_excluded)
+        lines.append(f"To leave a service out, give it the label {BACKUP.label}={NO_BACKUP}.")
+        lines.append("To make the first backup now, run `swarmctl cluster backup`.")
+    click.echo("\n".join(lines), err=True)
+    print_warnings(one.problem for one in planned if one.problem and one not in copied)
+
+
+def _describe_plan(target: api.BackupTarget) -> str:
+    schedule = target.schedule or BACKUP_SCHEDULE.default
+    when = f'on the schedule "{schedule}" (UTC)'
+    if schedule == BACKUP_SCHEDULE.default:
+        when = "every night"
+    elif not BACKUP_SCHEDULE.parse(schedule):
+        when = "only when you start a backup"
+    if not target.is_default:
+        return (
+            f"Services with the label {BACKUP.label}={target.name} are backed up to this target "
+            f"{when}. To send everything there, run "
+            f"`swarmctl backup-target update --default {target.name}`."
+        )
+    hostname = target.location.removeprefix(NODE_SCHEME)
+    volumes = f"all volumes that aren't on {hostname}" if target.node_id else "all volumes"
+    return (
+        f"From now on, {volumes} and the cluster's own state are backed up to {target.name} "
+        f"{when}. Services pause briefly for this."
+    )
+
+
+def _tabulate_stacks(client: Client, data: Sequence[api.Coverage]) -> list[str]:
+    """Return a line for each stack, and for each service that is in none."""
+    size_by_place = _measure(client, {(c.name, c.node_id) for c in data if not is_folder(c.name)})
+
+    def list_rows() -> Iterator[Sequence[str]]:
+        for owner in sorted({one.stack or one.service_name for one in data}):
+            own = [one for one in data if (one.stack or one.service_name) == owner]
+            counts = Counter("folder" if is_folder(one.name) else "volume" for one in own)
+            amounts = [_count(counts[noun], noun) for noun in ("volume", "folder") if counts[noun]]
+            sizes = [size_by_place.get((one.name, one.node_id)) for one in own]
+            total = human_size(sum(filter(None, sizes)), 3)
+            if None in sizes:
+                total = f"over {total}" if any(sizes) else ""
+            yield owner, ", ".join(amounts), total
+
+    return [line.rstrip() for line in tabulate(list_rows()).splitlines()]
+
+
+def _measure(client: Client, places: set[tuple[str, str]]) -> dict[tuple[str, str], int]:
+    """Map each volume's name and node to its size in bytes, if its node has measured it in time."""
+    deadline = time.monotonic() + _MEASURE_S
+    while places:
+        measured = (one for one in client.volumes.list().volumes if one.HasField("size_bytes"))
+        size_by_place = {(one.name, one.node_id): one.size_bytes for one in measured}
+        if places <= size_by_place.keys() or time.monotonic() > deadline:
+            return size_by_place
+        time.sleep(_MEASURE_POLL_S)
+    return {}
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
+def _to_row(target: api.BackupTarget, state: api.Coverage) -> dict[str, object]:
+    # Only admins see a target's location and settings.
+    is_shown = bool(target.location)
+    has_state = state.last_target == target.name
     return {
         "ID": target.id,
         "Name": target.name,
         "Location": target.location,
+        "Default": target.is_default,
+        "Schedule": (target.schedule or BACKUP_SCHEDULE.default) if is_shown else "",
+        "Keep": (target.keep or BACKUP_KEEP.default) if is_shown else "",
+        "LastStateBackup": time_ago(state.last.taken_at_ns) if has_state else "",
         "CreatedSince": time_ago(target.meta.created_at_ns),
     }

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
@@ -35,25 +35,49 @@ def wait_for_transfer(
 
     The tasks that it has stopped may not run yet. `wait_for_restart` waits for them.
     """
+    (view,) = wait_for_parts(client, [transfer_id], lambda parts: on_progress(parts[0]))
+    check_succeeded(view)
+    return view
+
+
+def wait_for_parts(
+    client: Client,
+    transfer_ids: Sequence[str],
+    on_progress: Callable[[Sequence[api.TransferView]], object] = lambda _: None,
+) -> Sequence[api.TransferView]:
+    """Wait until all parts of a stack's backup or restore have ended, and return them in order.
+
+    A part that has failed raises no error. `on_progress` gets the parts that still run.
+    """
+    ended_by_id: dict[str, api.TransferView] = {}
     while True:
-        views = client.transfers.list([transfer_id], with_progress=True)
-        if not views:
+        # The managers forget a part an hour after its end, while another one may still run.
+        awaited = [key for key in transfer_ids if key not in ended_by_id]
+        views = client.transfers.list(awaited, with_progress=True)
+        if len(views) < len(awaited):
             raise NotFoundError(
                 "The managers no longer know this transfer. See `swarmctl volume ls`."
             )
-        if views[0].transfer.ended_at_ns:
-            check_succeeded(views[0])
-            return views[0]
-        on_progress(views[0])
+        ended_by_id |= {view.transfer.id: view for view in views if view.transfer.ended_at_ns}
+        running = [view for view in views if not view.transfer.ended_at_ns]
+        if not running:
+            return [ended_by_id[key] for key in transfer_ids]
+        on_progress(running)
         time.sleep(_POLL_S)
 
 
-def check_succeeded(view: api.TransferView) -> None:
-    """Raise SwarmError if the transfer has failed or was cancelled."""
+def check_succeeded(*parts: api.TransferView) -> None:
+    """Raise SwarmError if one of the transfers has failed or was cancelled."""
+    if failures := [text for view in parts if (text := describe_failure(view))]:
+        raise SwarmError("\n".join(failures))
+
+
+def describe_failure(view: api.TransferView) -> str:
+    """Return why a transfer that has ended didn't succeed, or "" if it did."""
+    what = describe_transfer(view.transfer)
     if view.transfer.cancelled:
-        raise SwarmError(f"The {describe_transfer(view.transfer)} was cancelled.")
-    if view.transfer.error:
-        raise SwarmError(f"The {describe_transfer(view.transfer)} failed: {view.transfer.error}")
+        return f"The {what} was cancelled."
+    return view.transfer.error and f"The {what} failed: {view.transfer.error}"
 
 
 def wait_for_restart(
@@ -78,20 +102,21 @@ def wait_for_restart(
 
 
 def find_running(client: Client, request: api.CreateTransferRequest) -> list[api.TransferView]:
-    """Return the unfinished transfers that have the request's kind, volume and node."""
+    """Return the unfinished transfers that have the request's kind, and its stack or volume."""
 
     def is_named(name: str) -> bool:
         is_prefix = is_anonymous_name(name) and name.startswith(request.volume)
         return is_prefix or name == request.volume
 
-    return [
-        view
-        for view in client.transfers.list()
-        if (transfer := view.transfer).kind == request.kind
-        and not transfer.ended_at_ns
-        and request.node in ("", view.hostname, transfer.node_id)
-        and any(map(is_named, [*transfer.volumes, *transfer.sources, *transfer.aliases.values()]))
-    ]
+    def fits(view: api.TransferView) -> bool:
+        transfer = view.transfer
+        if request.stack:
+            return transfer.stack == (request.as_name or request.stack)
+        names = [*transfer.volumes, *transfer.sources, *transfer.aliases.values()]
+        return request.node in ("", view.hostname, transfer.node_id) and any(map(is_named, names))
+
+    running = (view for view in client.transfers.list() if not view.transfer.ended_at_ns)
+    return [view for view in running if view.transfer.kind == request.kind and fits(view)]
 
 
 class DrainMoves:

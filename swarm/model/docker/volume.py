@@ -7,7 +7,8 @@ from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 
 
 def volume_to_json(volume: api.Volume) -> Json:
-    backup = {"Backup": _backup_to_json(volume.backup)} if volume.HasField("backup") else {}
+    has_backups = volume.HasField("backup") or volume.coverage.planned_target
+    backup = {"Backup": _backup_to_json(volume.coverage, volume.backup)} if has_backups else {}
     return backup | {
         "CreatedAt": _time_to_json(volume.created_at_ns),
         "Driver": volume.driver,
@@ -20,16 +21,18 @@ def volume_to_json(volume: api.Volume) -> Json:
     }
 
 
-def _backup_to_json(status: api.BackupStatus) -> Json:
+def _backup_to_json(coverage: api.Coverage, status: api.BackupStatus) -> Json:
     return {
-        "Target": status.target_name,
+        "Target": coverage.last_target,
         "Repository": status.repository,
-        "ID": status.last.id,
-        "TakenAt": _time_to_json(status.last.taken_at_ns),
-        "Size": status.last.size_bytes,
+        "ID": coverage.last.id,
+        "TakenAt": _time_to_json(coverage.last.taken_at_ns),
+        "Size": coverage.last.size_bytes,
+        "IsRecent": coverage.is_recent,
+        "PlannedTarget": coverage.planned_target,
         "AttemptedAt": _time_to_json(status.attempted_at_ns),
-        "Error": status.error,
-        "Warning": status.warning,
+        "Error": "" if coverage.is_warning else coverage.problem,
+        "Warning": coverage.problem if coverage.is_warning else "",
         "CheckedAt": _time_to_json(status.checked_at_ns),
     }
 

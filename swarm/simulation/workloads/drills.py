@@ -28,7 +28,8 @@ def check_drill(cluster: Cluster) -> None:
     drill = Drill(before, request, RandomIds(rng.getrandbits), leader.now_ns())
     findings = drill.try_loss(drill.losses[0]).findings
     # The quorum's finding has the empty name.
-    predicted = {f.service_name for f in findings if f.result == api.DRILL_RESULT_STAYS_DOWN}
+    waiting = (api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_NEEDS_RESTORE)
+    predicted = {f.service_name for f in findings if f.result in waiting}
     cluster.note("fault", f"{lost_id} is lost, as drilled")
     cluster.machine_of(lost_id).power_off()
     loop = cluster.loop

@@ -35,7 +35,7 @@ class Script:
 
     def create(self, request, _context):
         self.created.append(request)
-        return api.CreateTransferResponse(transfer=self.listings[0][0])
+        return api.CreateTransferResponse(transfer=self.listings[0][0], parts=self.listings[0])
 
     def list(self, _request, _context):
         views = self.listings.pop(0) if len(self.listings) > 1 else self.listings[0]
@@ -169,6 +169,7 @@ def test_target_gets_its_secrets_from_files(manager_class, monkeypatch, request,
         return api.CreateBackupTargetResponse(backup_target=api.BackupTarget(name=message.name))
 
     monkeypatch.setattr(manager_class, "CreateBackupTarget", create)
+    monkeypatch.setattr(manager_class, "ListCoverage", lambda *_: api.ListCoverageResponse())
     request.getfixturevalue("manager")
     swarmctl = request.getfixturevalue("swarmctl")
     (tmp_path / "password").write_text("two words\n")

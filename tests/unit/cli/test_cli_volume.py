@@ -161,10 +161,12 @@ def test_prune_rejects_the_until_filter(removed, manager, swarmctl):
 def removed_kept(manager_class, monkeypatch):
     """Serve a volume whose last backup failed and a kept folder, and record the removals."""
     last = api.VolumeBackup(id="a", taken_at_ns=time.time_ns() - 9 * 3600 * 10**9)
-    status = api.BackupStatus(target_name="offsite", last=last, error="S3 is full.")
+    coverage = api.Coverage(
+        planned_target="offsite", last_target="offsite", last=last, problem="S3 is full."
+    )
     place = {"node_id": "m1", "hostname": "alpha"}
     answer = api.ListVolumesResponse(
-        volumes=[api.Volume(name="data", backup=status, **place)],
+        volumes=[api.Volume(name="data", coverage=coverage, **place)],
         kept=[api.KeptFolder(id="k1", volumes=["data"], kept_at_ns=last.taken_at_ns, **place)],
     )
     asked = []
@@ -180,8 +182,8 @@ def removed_kept(manager_class, monkeypatch):
 
 def test_failed_backup_is_shown_with_its_reason(removed_kept, manager, swarmctl):
     shown = swarmctl("volume", "ls")
-    assert "offsite, 9 hours ago (a later one failed)" in shown.out
-    assert shown.err == "warning: The last backup of data on alpha failed: S3 is full.\n"
+    assert "offsite, 9 hours ago (see the warning)" in shown.out
+    assert shown.err == "warning: S3 is full.\n"
     assert swarmctl("volume", "inspect", "-f", "{{.Backup.Error}}", "data").out == "S3 is full.\n"
 
 
@@ -204,6 +206,7 @@ def lost(manager_class, monkeypatch):
     removal = api.VolumeRemoval(name="data", node_id="w1")
     methods = {
         "ListVolumes": lambda *_: api.ListVolumesResponse(volumes=[volume]),
+        "ListCoverage": lambda *_: api.ListCoverageResponse(),
         "CreateTransfer": lambda *_: api.CreateTransferResponse(transfer=view),
         "RemoveVolumes": lambda _self, request, _context: api.RemoveVolumesResponse(
             removals=[] if request.dry_run else [removal]

@@ -17,15 +17,22 @@ from swarm.manager.core.scheduler.constraint import label_key, value_of
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
 from swarm.manager.core.validate import resolve
-from swarm.manager.core.volumes.anonymous import alias_of
-from swarm.manager.core.volumes.groups import has_data_to_copy
-from swarm.manager.core.volumes.records import node_name, unique_name
+from swarm.manager.core.volumes.coverage import judge_coverage
+from swarm.manager.core.volumes.groups import can_back_up
+from swarm.manager.core.volumes.records import unique_name
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_backup
 from swarm.model.units import ellipsis, join_names
 
 _VOLUMES_SHOWN_MAX = 100
 _SHOWN_LENGTH_MAX = 80
+_RESULTS_BEST_FIRST = (
+    api.DRILL_RESULT_SURVIVES,
+    api.DRILL_RESULT_ACCEPTED,
+    api.DRILL_RESULT_GAP,
+    api.DRILL_RESULT_NEEDS_RESTORE,
+    api.DRILL_RESULT_STAYS_DOWN,
+)
 
 
 class Drill:
@@ -43,7 +50,7 @@ class Drill:
         now_ns: int,
         is_awaited: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._store, self._ids = store, ids
+        self._store, self._ids, self._started_at_ns = store, ids, now_ns
         self.losses = _choose_losses(store, request)
         self._now_ns = _run_to_rest(store, ids, now_ns, is_awaited)
         self._image = store.snapshot(store.applied_index, 0, api.ConfState())
@@ -62,9 +69,9 @@ class Drill:
             after = Store.from_image(self._image)
             _mark_down(after, loss.node_ids, self._now_ns)
             _run_to_rest(after, self._ids, self._now_ns, is_awaited)
-        aftermath = Aftermath(self._store, after, frozenset(loss.node_ids))
+        aftermath = Aftermath(self._store, after, frozenset(loss.node_ids), self._started_at_ns)
         findings = aftermath.list_findings({task.service_id for task in tasks})
-        findings.sort(key=lambda finding: (-_counted_result(finding), finding.service_name))
+        findings.sort(key=lambda finding: (-_rank_finding(finding), finding.service_name))
         tried = copy_with(loss, result=_counted_result(findings[0]) if findings else 0)
         tried.findings.extend(findings)
         return tried
@@ -76,6 +83,10 @@ class Drill:
 
 def _counted_result(finding: api.DrillFinding) -> api.DrillResult.ValueType:
     return api.DRILL_RESULT_ACCEPTED if finding.accepted else finding.result
+
+
+def _rank_finding(finding: api.DrillFinding) -> int:
+    return _RESULTS_BEST_FIRST.index(_counted_result(finding))
 
 
 def _run_to_rest(store: Store, ids: Ids, now_ns: int, is_awaited: Callable[[], bool]) -> int:
@@ -137,9 +148,12 @@ def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
     names_by_age: dict[str, list[str]] = {}
     rows = [row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted]
     for row in sorted(rows, key=lambda row: (row.backup.last.taken_at_ns, row.id)):
-        if has_data_to_copy(view, row):
-            name = f"{alias_of(view, row.name)} on {node_name(view, row.name, row.node_id)}"
-            names_by_age.setdefault(describe_backup(row.backup, now_ns), []).append(name)
+        if can_back_up(view, row):
+            coverage = judge_coverage(view, row, now_ns)
+            age = describe_backup(
+                row.backup if coverage.last_target else api.BackupStatus(), now_ns
+            )
+            names_by_age.setdefault(age, []).append(f"{coverage.alias} on {coverage.hostname}")
     for age, names in names_by_age.items():
         yield f"Volumes with {age}: {join_names(names, _VOLUMES_SHOWN_MAX)}."
     targets = (target for target in view.rows(api.BackupTarget) if target.node_id)

@@ -19,14 +19,15 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.anonymous import alias_of, describe_data
-from swarm.manager.core.volumes.policy import target_name_of
+from swarm.manager.core.volumes.anonymous import describe_data
+from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.reference import display_image
-from swarm.model.settings import BACKUP, DRILL, SHARED_VOLUMES
+from swarm.model.settings import BACKUP, BACKUP_FOLDERS, DRILL, NO_BACKUP, SHARED_VOLUMES
 from swarm.model.tasks import data_of, is_desired_running
+from swarm.model.transfers import describe_backup
 from swarm.model.units import join_names
 from swarm.model.volumes import is_folder
 
@@ -56,6 +57,7 @@ class Aftermath:
     before: View
     after: View
     lost_ids: frozenset[str]
+    now_ns: int
 
     def list_findings(self, service_ids: Collection[str]) -> list[api.DrillFinding]:
         """Return the findings about the quorum, and about the services that have lost tasks."""
@@ -65,7 +67,7 @@ class Aftermath:
         if voters.spare >= 0:
             return findings
         # The other findings would remain after the user has added managers, so they are kept.
-        findings = [each for each in findings if each.result == api.DRILL_RESULT_STAYS_DOWN]
+        findings = [each for each in findings if each.result != api.DRILL_RESULT_GAP]
         replicated = (s.name for s in services if not is_per_node(self._spec_of(s)))
         names = join_names(sorted(replicated))
         quorum = _stays_down(
@@ -104,7 +106,7 @@ class Aftermath:
     ) -> api.DrillFinding | None:
         slots = {task.slot for task in old}
         if missing := slots - {task.slot for task in new}:
-            finding = self._explain_missing(old[0].service_id, min(missing))
+            finding = _worst(self._explain_missing(old, slot) for slot in sorted(missing))
             if len(slots) > 1:
                 finding.problem = f"{len(missing)} of {len(slots)} tasks: {finding.problem}"
             return finding
@@ -117,9 +119,9 @@ class Aftermath:
             finding = self._describe_gap(spec, moved)
         return finding or self._check_folders(moved, old)
 
-    def _explain_missing(self, service_id: str, slot: int) -> api.DrillFinding:
-        """Say why the replica has no running task after the loss."""
-        view, nodes = self.after, self._nodes
+    def _explain_missing(self, old: Sequence[api.Task], slot: int) -> api.DrillFinding:
+        """Say why the replica has no running task after the loss. `old` ran before the loss."""
+        view, nodes, service_id = self.after, self._nodes, old[0].service_id
         task = next(filter(needs_node, view.tasks_of_slot(service_id, slot)), None)
         if task is None:
             advice = "See `swarmctl explain service`."
@@ -131,40 +133,52 @@ class Aftermath:
             return _stays_down(f"{shortage.rstrip('.')}.", f"{remedy}, or {_ACCEPT}.")
         candidates = [info for info in nodes if not is_down(info.node)]
         affinity = affinity_of(view, nodes, task)
-        if affinity is not None and affinity.restricts:
-            allowed = set(affinity.select_nodes(nodes.walk(demand)))
-            candidates = [info for info in candidates if info.node.id in allowed]
-            if not candidates:
-                return self._explain_data(task, affinity.node_ids_by_volume)
-        return _explain_placement(task, demand, candidates)
+        if affinity is None or not affinity.restricts:
+            return _explain_placement(task, demand, candidates)
+        allowed = set(affinity.select_nodes(nodes.walk(demand)))
+        if holders := [info for info in candidates if info.node.id in allowed]:
+            return _explain_placement(task, demand, holders)
+        finding = self._explain_data(task, affinity.node_ids_by_volume)
+        if finding.result == api.DRILL_RESULT_STAYS_DOWN:
+            return finding
+        # A backup helps only if another node can run the task.
+        if all(first_rejection(info, service_id, demand) is not None for info in candidates):
+            return _explain_placement(task, demand, candidates)
+        kept = [one for one in old if one.node_id not in self.lost_ids]
+        return self._check_image(task, kept) or finding
 
     def _explain_data(
         self, task: api.Task, node_ids_by_volume: dict[str, list[str]]
     ) -> api.DrillFinding:
-        for name, node_ids in node_ids_by_volume.items():
-            if all(is_down(self.after.node(node_id)) for node_id in node_ids):
-                holders = join_names([self.after.node_name(node_id) for node_id in node_ids])
-                problem = f"its {describe_data(self.before, name)} is only on {holders}."
-                record = records.get_record(self.before, name, node_ids[0]) or api.VolumeRecord()
-                return _stays_down(problem, self._advise_on_backup(task, record))
+        findings = [
+            self._explain_lost_data(name, node_ids)
+            for name, node_ids in node_ids_by_volume.items()
+            if all(is_down(self.after.node(node_id)) for node_id in node_ids)
+        ]
+        if findings:
+            return _worst(findings)
         advice = explain.advice_for(self.after, self._nodes, task, ())
         return _stays_down("its data ties it to the lost node.", advice)
 
-    def _advise_on_backup(self, task: api.Task, record: api.VolumeRecord) -> str:
-        if is_folder(record.name):
-            return f"Keep the data on a file server, or in a volume with backups, or {_ACCEPT}."
-        is_labelled = target_name_of(self.before, self.before.current_spec(task.service_id))
-        if is_labelled and not record.backup.HasField("last"):
-            name = alias_of(self.before, record.name)
-            return f"It has no backup yet. Run `swarmctl volume backup {name}`, and then {_ACCEPT}."
-        if not record.backup.HasField("last"):
-            return f"It has no backup. Add the label {BACKUP.label}, and then {_ACCEPT}."
-        target = self.before.get_by_name(api.BackupTarget, record.backup.target_name)
+    def _explain_lost_data(self, name: str, node_ids: Sequence[str]) -> api.DrillFinding:
+        holders = join_names([self.after.node_name(node_id) for node_id in node_ids])
+        problem = f"its {describe_data(self.before, name)} is only on {holders}."
+        record = records.get_record(self.before, name, node_ids[0]) or api.VolumeRecord(name=name)
+        coverage = judge_coverage(self.before, record, self.now_ns)
+        if not coverage.last_target:
+            return _stays_down(problem, _advise_on_backup(coverage))
+        target = self.before.get_by_name(api.BackupTarget, coverage.last_target)
         if target is not None and target.node_id in self.lost_ids:
-            return f"Its backups in {target.name} are lost too. Use a target elsewhere."
-        return (
-            f"`swarmctl volume restore {alias_of(self.before, record.name)}` would bring back its "
-            f"last backup. If that is enough, {_ACCEPT}."
+            remedy = f"Its backups in {target.name} are lost too. Use a target elsewhere."
+            return _stays_down(problem, remedy)
+        backup = describe_backup(record.backup, self.now_ns)
+        if not coverage.is_recent:
+            remedy = f"It has only {backup}, which is too old or can't be reached."
+            return _stays_down(problem, f"{remedy} Run `swarmctl volume backup {coverage.alias}`.")
+        return api.DrillFinding(
+            result=api.DRILL_RESULT_NEEDS_RESTORE,
+            problem=f"{problem} It has {backup}.",
+            remedy=f"`swarmctl volume restore {coverage.alias}` would bring that back.",
         )
 
     def _check_image(self, task: api.Task, kept: Collection[api.Task]) -> api.DrillFinding | None:
@@ -222,6 +236,30 @@ class Aftermath:
     @cached_property
     def _nodes(self) -> NodeSet:
         return count_nodes(self.after)
+
+
+def _worst(findings: Iterable[api.DrillFinding]) -> api.DrillFinding:
+    """Return the first finding with the worst result, without computing more than that needs."""
+    seen: list[api.DrillFinding] = []
+    for finding in findings:
+        if finding.result == api.DRILL_RESULT_STAYS_DOWN:
+            return finding
+        seen.append(finding)
+    return seen[0]
+
+
+def _advise_on_backup(coverage: api.Coverage) -> str:
+    """Say how data that has no backup gets one."""
+    if coverage.planned_target:
+        return f"It has no backup yet. Run `swarmctl volume backup {coverage.alias}`."
+    if coverage.is_excluded:
+        return f"It has no backup. Remove the label {BACKUP.label}={NO_BACKUP}, or {_ACCEPT}."
+    if is_folder(coverage.name):
+        return (
+            f"Back it up with the label {BACKUP_FOLDERS.label}={coverage.name} and a backup "
+            f"target, keep it on a file server, or {_ACCEPT}."
+        )
+    return "It has no backup. Add a default target with `swarmctl backup-target add`."
 
 
 def _explain_placement(

@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.attention.problems import problems_of_drill
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
@@ -13,6 +14,7 @@ from tests.unit.manager.core.orchestrator.test_networks import (
     create_service,
     report_path,
 )
+from tests.unit.manager.core.orchestrator.test_transfers import HOUR_S, add_target, begin, work
 
 STAYS_DOWN, GAP = api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_GAP
 IMAGE_ID = "sha256:" + "a" * 64
@@ -98,6 +100,54 @@ def test_loss_has_the_predicted_outcome(cluster, service, result, problem):
     cluster.say_goodbye("a")
     cluster.pass_time(10)
     assert (cluster.store.task_count("web").running == 0) == (result == STAYS_DOWN)
+
+
+def back_up_on_a(cluster, location: str = "s3:host/bucket", **placement) -> None:
+    add_target(cluster, location, is_default=True, schedule="manual")
+    service = mounting(api.MOUNT_TYPE_VOLUME, "data")
+    service.task.placement.MergeFrom(api.Placement(**placement))
+    start_on_a(cluster, service)
+    begin(cluster, "backup")
+    work(cluster)
+
+
+def test_recent_backup_needs_a_restore_and_is_no_problem(cluster):
+    back_up_on_a(cluster)
+    cluster.pass_time(9 * HOUR_S)
+    loss = drill(cluster)["a"]
+    assert loss.result == api.DRILL_RESULT_NEEDS_RESTORE
+    assert loss.findings[0].problem.endswith("It has a backup from 9 hours ago.")
+    assert not problems_of_drill(cluster.store, [loss])
+
+
+def test_old_backup_is_not_enough(cluster):
+    back_up_on_a(cluster)
+    cluster.pass_time(72 * HOUR_S)
+    (finding,) = drill(cluster)["a"].findings
+    assert (finding.result, "too old" in finding.remedy) == (STAYS_DOWN, True)
+
+
+def test_backup_on_a_lost_node_is_not_enough(cluster):
+    set_managers(cluster, "c")
+    back_up_on_a(cluster, "node:b")
+    assert drill(cluster)["a"].result == api.DRILL_RESULT_NEEDS_RESTORE
+    assert "are lost too" in drill(cluster, lose=["a", "b"])["a,b"].findings[0].remedy
+
+
+def test_backup_does_not_help_a_pinned_service(cluster):
+    back_up_on_a(cluster, constraints=["node.hostname==a"])
+    assert drill(cluster)["a"].findings[0].problem == "no other node meets node.hostname==a."
+
+
+def test_service_that_stays_down_outranks_a_restore(cluster):
+    back_up_on_a(cluster)
+    cluster.create_service("zoo", pinned(1))
+    cluster.obey()
+    loss = drill(cluster)["a"]
+    assert (loss.result, [one.service_name for one in loss.findings]) == (
+        STAYS_DOWN,
+        ["zoo", "web"],
+    )
 
 
 def test_spread_services_survive_every_loss(cluster):
