@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -9,6 +10,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.client import Client
 from swarm.client.operations import services
+from swarm.client.operations import transfer_previews as previews
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
 from swarm.client.operations.stacks import deploy_request, locate_errors, resolve_images
@@ -19,6 +21,7 @@ from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
 from swarm.model.transfers import name_volumes
+from swarm.model.units import human_duration, truncate_id
 
 
 class Change(NamedTuple):
@@ -63,9 +66,9 @@ def _send_request(request: api.PlannedChange, client: Client) -> None:
             client.stacks.deploy(request.deploy_stack)
 
 
-def _describe_in_words(*notes: str) -> Json:
+def _describe_in_words(*notes: str, warnings: Sequence[str] = ()) -> Json:
     """Return the plan of a change that managers can't rehearse."""
-    return plan_to_json(api.PlanResponse(notes=notes)) | {"Changes": True}
+    return plan_to_json(api.PlanResponse(notes=notes, warnings=warnings)) | {"Changes": True}
 
 
 def _scale_service(client: Client, asked: Json) -> Change:
@@ -152,16 +155,41 @@ def _plan_deployment(client: Client, stack: Stack, warnings: list[str], *, prune
         return _plan_request(client, request, [*map(str, stack.notes), *warnings])
 
 
-def _back_up_volume(client: Client, asked: Json) -> Change:
+def _back_up(client: Client, asked: Json) -> Change:
+    if "stack" in asked:
+        request = api.CreateTransferRequest(stack=asked["stack"])
+    else:
+        request = api.CreateTransferRequest(volume=asked["name"], node=asked["node"])
+    request.kind = api.TRANSFER_KIND_BACKUP
+    parts = client.transfers.create_set(copy_with(request, dry_run=True))
+    copies = (
+        f"Back up {name_volumes(view.transfer.volumes, view.transfer)} on {view.hostname} to "
+        f"{view.target_name}."
+        for view in parts
+    )
+    pauses = previews.describe_services(parts, "are paused for a moment")
+    plan = _describe_in_words(*copies, *pauses, warnings=previews.describe_left_out(parts))
+    return Change(plan, partial(_start_transfer, request))
+
+
+def _restore_stack(client: Client, asked: Json) -> Change:
+    stack = asked["stack"]
     request = api.CreateTransferRequest(
-        kind=api.TRANSFER_KIND_BACKUP, volume=asked["name"], node=asked["node"]
+        kind=api.TRANSFER_KIND_RESTORE, stack=stack, backup_id=asked.get("backup", "")
     )
-    view = client.transfers.create(copy_with(request, dry_run=True))
-    volumes = name_volumes(view.transfer.volumes, view.transfer)
-    plan = _describe_in_words(
-        f"Back up {volumes} on {view.hostname} to {view.target_name}.",
-        *(f"The tasks of {name} are paused for a moment." for name in view.services),
-    )
+    parts = client.transfers.create_set(copy_with(request, dry_run=True))
+    backup = parts[0].transfer.backup
+    # A newer backup may be made while the user reads the plan.
+    request.backup_id = backup.part.set_id
+    age = human_duration(max(0, time.time_ns() - backup.taken_at_ns)).lower()
+    notes = [
+        f"Restore {stack} from backup {truncate_id(request.backup_id)}, taken {age} ago.",
+        "The services won't see what was written since then.",
+        *previews.list_restore_effects(parts),
+        *previews.describe_release(client, request, backup.part.release),
+        *previews.describe_undo(parts),
+    ]
+    plan = _describe_in_words(*notes, warnings=previews.list_restore_warnings(parts))
     return Change(plan, partial(_start_transfer, request))
 
 
@@ -193,6 +221,7 @@ _PLANNERS: dict[str, Callable[[Client, Json], Change]] = {
     "rollbackStack": _roll_back_stack,
     "deploy": _deploy_stack,
     "edit": _edit_stack,
-    "backup": _back_up_volume,
+    "backup": _back_up,
+    "restore": _restore_stack,
     "availability": _set_availability,
 }

@@ -22,10 +22,12 @@ from swarm.client.operations.volumes import list_volumes
 from swarm.gateways.dashboard.changes import Change, plan_change
 from swarm.gateways.dashboard.definitions import read_deployed_specs, write_definition
 from swarm.gateways.dashboard.rows import (
+    coverage_row,
     image_row,
     list_differences,
     loss_row,
     release_row,
+    stack_backup_row,
     user_row,
     volume_row,
 )
@@ -176,6 +178,18 @@ def _list_volumes(client: Client) -> Json:
     return {"volumes": rows, "transfers": kind_by_volume, "warnings": warnings}
 
 
+def _sum_up_coverage(client: Client) -> Json:
+    calls = client.backup_targets
+    return coverage_row(calls.list_coverage(), has_target=bool(calls.list()))
+
+
+def _list_backups(call: Call) -> Iterator[Json]:
+    """Yield a stack's backups, newest first. This runs restic, so the page must not poll it."""
+    request = api.ListBackupsRequest(stack=call.request["stack"])
+    found = call.client.volumes.list_backups(request).stack_backups
+    yield {"backups": list(map(stack_backup_row, reversed(found)))}
+
+
 def _list_images(client: Client) -> Json:
     return {"images": list(map(image_row, client.images.list()))}
 
@@ -217,6 +231,8 @@ METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
     "Releases": _list_releases,
     "Definition": _load_definition,
     "Volumes": partial(_share_answer, _list_volumes),
+    "Coverage": partial(_share_answer, _sum_up_coverage),
+    "Backups": _list_backups,
     "Images": partial(_share_answer, _list_images),
     "Users": _list_users,
     "ServiceLogs": _follow_logs,

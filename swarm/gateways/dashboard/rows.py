@@ -6,6 +6,7 @@ Times are Unix milliseconds, and 0 means never. static/store.js describes the ro
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from typing import Any
 
 from swarm import api
@@ -37,7 +38,6 @@ from swarm.model.schedules import (
     is_scheduled,
     state_name,
 )
-from swarm.model.settings import BACKUP
 from swarm.model.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
 from swarm.model.units import NS_PER_MS, ellipsis
 from swarm.model.updates import awaited_to_complete, describe_canary, has_canary, writes_data
@@ -151,6 +151,7 @@ def loss_row(loss: api.Loss) -> Json:
             "serviceId": finding.service_id,
             "text": finding.problem if finding.accepted else f"{finding.problem} {finding.remedy}",
             "staysDown": finding.result == api.DRILL_RESULT_STAYS_DOWN,
+            "needsRestore": finding.result == api.DRILL_RESULT_NEEDS_RESTORE,
             "isAccepted": finding.accepted,
         }
         for finding in loss.findings
@@ -187,7 +188,7 @@ def image_row(image: api.Image) -> Json:
 
 
 def volume_row(volume: api.Volume) -> Json:
-    backup = volume.backup
+    coverage = volume.coverage
     return {
         "id": f"{volume.name}@{volume.node_id}",
         "name": volume.name,
@@ -200,10 +201,37 @@ def volume_row(volume: api.Volume) -> Json:
         "status": volume.status,
         "isAbandoned": is_abandoned(volume),
         "isLost": volume.is_lost,
-        "backupAt": backup.last.taken_at_ns // NS_PER_MS,
-        "backupBytes": backup.last.size_bytes,
-        "backupTarget": backup.target_name,
-        "backupError": backup.error or backup.warning,
+        "backupAt": coverage.last.taken_at_ns // NS_PER_MS,
+        "backupBytes": coverage.last.size_bytes,
+        "backupTarget": coverage.last_target,
+        "backupProblem": coverage.problem,
+        "isBackupWarning": coverage.is_warning,
+        "isBackupRecent": coverage.is_recent,
+        "isBackupPlanned": bool(coverage.planned_target),
+        "isLeftOut": coverage.is_excluded,
+    }
+
+
+def coverage_row(coverage: Iterable[api.Coverage], *, has_target: bool) -> Json:
+    """Sum up the backups of all data that no label leaves out."""
+    data = sorted((one for one in coverage if not one.is_excluded), key=lambda one: not one.name)
+    return {
+        "hasData": any(one.name or one.planned_target for one in data),
+        "hasTarget": has_target,
+        "hasProblem": any(one.problem for one in data),
+        "oldestAt": min((one.last.taken_at_ns for one in data), default=0) // NS_PER_MS,
+        "lacking": list(dict.fromkeys(one.alias for one in data if not one.is_recent)),
+    }
+
+
+def stack_backup_row(backup: api.StackBackup) -> Json:
+    return {
+        "id": backup.id,
+        "takenAt": backup.taken_at_ns // NS_PER_MS,
+        "bytes": backup.size_bytes,
+        "volumes": list(backup.volumes),
+        "release": backup.release,
+        "isWhole": backup.is_whole,
     }
 
 
@@ -314,7 +342,6 @@ def _revision_row(revision: api.ServiceRevision) -> Json:
         "digest": container.image.partition("@")[2],
         "urls": find_urls(spec.annotations.labels),
         "awaits": sorted(awaited_to_complete([spec])),
-        "backupTarget": spec.annotations.labels.get(BACKUP.label, ""),
         # The ids of its networks, secrets and configs, and the names of its volumes.
         "uses": [
             *(network.network_id for network in spec.task.networks),

@@ -17,7 +17,7 @@ import { connect, open } from "./socket.js";
  *   isIdle: boolean, schedule: string, scheduleProblem: string, job: Job | null, hasCanary: boolean,
  *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number}} Service
  * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, writesData: boolean, replicas: number,
- *   digest: string, urls: string[], uses: string[], awaits: string[], backupTarget: string,
+ *   digest: string, urls: string[], uses: string[], awaits: string[],
  *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,
  *   state: string, desiredState: string, createdAt: number, runningAt: number, changedAt: number,
@@ -30,7 +30,7 @@ import { connect, open } from "./socket.js";
  *   silentMs: number}} Manager
  * @typedef {{at: number, managers: Manager[], leader: string, leaders: [number, string][]}} Report
  * @typedef {{id: string, subjectId: string, taskId: string, text: string, isWarning: boolean}} Problem
- * @typedef {{serviceId: string, text: string, staysDown: boolean, isAccepted: boolean}} Finding
+ * @typedef {{serviceId: string, text: string, staysDown: boolean, needsRestore: boolean, isAccepted: boolean}} Finding
  * @typedef {{startedAt: number, lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
  * @typedef {{name: string, role: string, stacks: string[], hasAudit: boolean}} User
  * @typedef {{hasNewNodes: boolean, hasNewProblems: boolean, nodeIds: Set<string>, serviceIds: Set<string>,
@@ -46,7 +46,6 @@ const NO_SPEC = {
   urls: [],
   uses: [],
   awaits: [],
-  backupTarget: "",
   mode: "",
   isContainer: false,
   writesData: false,

@@ -5,6 +5,7 @@ import { count } from "../format.js";
 import { healthOfManagers, healthOfService } from "../health.js";
 import { html } from "../hooks.js";
 import { Applications } from "../parts/applications.js";
+import { ClusterBackups } from "../parts/backups.js";
 import { Problems, Summary } from "../parts/basics.js";
 import { ClusterDrill } from "../parts/drill.js";
 import { Managers } from "../parts/managers.js";
@@ -33,6 +34,7 @@ export function ClusterPage() {
           <h2 id="attention">Needs attention</h2>
           <${Attention} managers=${managers} />
         </section>
+        <${ClusterBackups} />
         <${ClusterDrill} />
         <section aria-labelledby="managers">
           <h2 id="managers">Managers</h2>

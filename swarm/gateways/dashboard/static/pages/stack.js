@@ -1,7 +1,8 @@
-// One stack: its addresses, canaries, services, jobs, volumes and releases.
+// One stack: its addresses, canaries, services, jobs, volumes, backups and releases.
 
 import { addressesOf, statusOf } from "../applications.js";
 import { html, navigate } from "../hooks.js";
+import { RestoreOffer, StackBackups } from "../parts/backups.js";
 import { AddressLinks, Badge, NotFound, Problems, ServiceLink, Summary } from "../parts/basics.js";
 import { Canaries } from "../parts/canaries.js";
 import { Releases } from "../parts/history.js";
@@ -9,9 +10,17 @@ import { Job } from "../parts/job.js";
 import { Table } from "../parts/table.js";
 import { MEASURED_MAX, UsageCharts } from "../parts/usage.js";
 import { date, sentence } from "../format.js";
-import { canChangeStack, cluster, isOwnStack, now, pathOfStack, servicesOfStack } from "../store.js";
+import {
+  canChangeStack,
+  cluster,
+  isOwnStack,
+  now,
+  pathOfStack,
+  servicesOfStack,
+  specOfService,
+} from "../store.js";
 import { listServices, SERVICE_COLUMNS } from "./services.js";
-import { VolumesOf } from "./volumes.js";
+import { useVolumesOf, VolumesSection } from "./volumes.js";
 
 const ADDRESS_COLUMNS = [
   { title: "Address", width: "34%", cell: (address) => html`<${AddressLinks} addresses=${[address]} />` },
@@ -21,11 +30,13 @@ const ADDRESS_COLUMNS = [
 
 export function StackPage({ name }) {
   const services = servicesOfStack(name);
+  const volumes = useVolumesOf(services, name);
   if (!services.length) return html`<${NotFound} name=${name} />`;
   const status = statusOf(services),
     ids = services.map((service) => service.id);
   const addresses = addressesOf(services).map((address, id) => ({ ...address, id }));
   const jobs = services.filter((service) => service.job);
+  const hasData = volumes.own.length > 0 || services.some((service) => specOfService(service).writesData);
   // A canary has its own box, with its buttons.
   const problems = (cluster.problems ?? []).filter(
     (problem) => ids.includes(problem.subjectId) && !problem.id.startsWith("canary:"),
@@ -40,6 +51,7 @@ export function StackPage({ name }) {
     <${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />
     <${Canaries} services=${services} stack=${name} />
     ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} /></section>`}
+    <${RestoreOffer} stack=${name} volumes=${volumes.own} />
     <section>
       <h2>Addresses</h2>
       <${Table} label="Addresses" columns=${ADDRESS_COLUMNS} rows=${addresses} empty="This stack publishes no port and has no domain." />
@@ -50,7 +62,8 @@ export function StackPage({ name }) {
       ${ids.length <= MEASURED_MAX && html`<${UsageCharts} services=${ids} />`}
     </section>
     ${jobs.length > 0 && html`<section><h2>Scheduled jobs</h2>${jobs.map((job) => html`<${Job} key=${job.id} service=${job} />`)}</section>`}
-    <${VolumesOf} services=${services} stack=${name} />
+    <${VolumesSection} ...${volumes} />
+    ${hasData && isOwnStack(name) && html`<${StackBackups} key=${name} stack=${name} />`}
     ${
       isOwnStack(name)
         ? html`<section><${Releases} stack=${name} services=${services} /></section>`

@@ -2,7 +2,7 @@
 
 import { ago, bytes } from "../format.js";
 import { html, usePolled } from "../hooks.js";
-import { Badge, NodeLink, Notices, UsedBy } from "../parts/basics.js";
+import { Badge, Message, NodeLink, Notices, UsedBy } from "../parts/basics.js";
 import { ChangeButton } from "../parts/plan.js";
 import { Table, TablePage, usedByColumn } from "../parts/table.js";
 import { canChangeStack, cluster, isDown, isOwn, isOwnStack, specOfService } from "../store.js";
@@ -51,12 +51,18 @@ export function VolumesPage() {
   return html`<${TablePage} label="Volumes" columns=${COLUMNS} rows=${rows} notices=${notices} empty="There are no volumes." />`;
 }
 
-/** The volumes that the services use, and those that belong to `stack`. */
-export function VolumesOf({ services, stack = "" }) {
+/** Return the volumes that the services use, and those that belong to `stack`. */
+export function useVolumesOf(services, stack = "") {
   const { rows = [], notices } = useVolumes();
   const own = rows.filter(
     (one) => (stack && one.stack === stack) || one.users.some((user) => services.includes(user)),
   );
+  return { own, notices };
+}
+
+export const VolumesOf = ({ services }) => html`<${VolumesSection} ...${useVolumesOf(services)} />`;
+
+export function VolumesSection({ own, notices }) {
   if (!own.length) return null;
   return html`
     <section>
@@ -101,15 +107,19 @@ function describeState({ status, isLost, nodeId, transfer, users }) {
 }
 
 function Backup({ volume }) {
-  const { name, nodeId, stack, users, backupAt, backupTarget, backupError } = volume;
+  const { name, nodeId, stack, users, backupAt, backupTarget, backupProblem, isBackupPlanned } = volume;
   if (!isOwnStack(stack) && !users.some((service) => isOwn(service.id)))
     return html`<span class="quiet">hidden</span>`;
-  const isWanted = users.some((service) => specOfService(service).backupTarget);
-  const level = backupError ? "bad" : backupAt ? "good" : isWanted ? "busy" : "ended";
-  const canStart = isWanted && canChangeStack(stack) && !isDown(nodeId) && !volume.transfer;
+  const text = backupAt ? `${ago(backupAt)} to ${backupTarget}` : volume.isLeftOut ? "left out" : "none";
+  const canStart = isBackupPlanned && canChangeStack(stack) && !isDown(nodeId) && !volume.transfer;
   return html`
-    <${Badge} level=${level}>${backupAt ? `${ago(backupAt)} to ${backupTarget}` : "never"}<//>${" "}
+    <${Badge} level=${levelOfBackup(volume)}>${text}<//>${" "}
     ${canStart && html`<${ChangeButton} class="small" title="Back up ${volume.shortName}" change=${{ kind: "backup", name, node: nodeId }}>Back up now<//>`}
-    ${backupError && html`<p>${backupError}</p>`}
+    ${backupProblem && html`<p><${Message} text=${backupProblem} /></p>`}
   `;
+}
+
+function levelOfBackup({ backupProblem, isBackupWarning, isBackupRecent, isBackupPlanned }) {
+  if (backupProblem) return isBackupWarning ? "busy" : "bad";
+  return isBackupRecent ? "good" : isBackupPlanned ? "busy" : "ended";
 }

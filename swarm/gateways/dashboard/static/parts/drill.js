@@ -90,7 +90,8 @@ function Findings({ losses }) {
 
 function Finding({ finding }) {
   const service = cluster.services.get(finding.serviceId);
-  const result = finding.isAccepted ? "accepted" : finding.staysDown ? "stays down" : "gap";
+  const outcome = finding.staysDown ? "stays down" : finding.needsRestore ? "needs a restore" : "gap";
+  const result = finding.isAccepted ? "accepted" : outcome;
   return html`
     <li>
       Without <${NodeLink} id=${finding.nodeId} />${": "}
