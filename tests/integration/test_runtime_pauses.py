@@ -118,7 +118,7 @@ async def test_start_exec_and_stop_wait_for_the_pause(node: Node):
         assert await node.is_still()
     await waiting
     await node.await_write()
-    assert not pause.expired
+    assert pause.remaining_s
 
 
 async def test_pause_fails_no_health_check_and_hides_no_failure(node: Node):
@@ -141,7 +141,7 @@ async def test_tasks_resume_at_the_limit_and_snapshot_fails(node: Node, tmp_path
     await node.run("writer")
     async with node.pause(0.1) as pause:
         await node.await_write()
-    assert pause.expired
+    assert not pause.remaining_s
     with pytest.raises(StepFailed, match=r"needs a pause of \d+\.\d s.*max-pause=\d+s.*XFS"):
         await take_snapshot({node.volume: node.folder}, tmp_path / "s", node.runtime.pauses, 0.001)
     await node.await_write()

@@ -73,8 +73,8 @@ class Steps:
     ) -> list[effects.Effect]:
         """Start the steps that may run now, and continue those whose gate has opened.
 
-        `is_saved` is True if the version of the assignments is on disk. A volume is installed only
-        then. Otherwise a lagging manager could tell the next agent to retire it once more.
+        `is_saved` is True if the version of the assignments is on disk. An install or revert starts
+        only then. Otherwise a lagging manager could send the next agent an earlier step again.
         """
         if self._assigned is None:
             return []
@@ -84,7 +84,7 @@ class Steps:
                 out += self._pass_gate(step)
             if step.id in self._running or step.id in self._result_by_id:
                 continue
-            if self._is_free(step, machines) and (is_saved or not step.HasField("install")):
+            if self._is_free(step, machines) and (is_saved or not _replaces_data(step)):
                 self._running[step.id] = step
                 out.append(effects.RunStep(step))
         return out
@@ -119,6 +119,10 @@ class Steps:
             machine.may_run and (machine.spec is None or names.intersection(_data_of(machine)))
             for machine in machines
         )
+
+
+def _replaces_data(step: api.VolumeStep) -> bool:
+    return step.WhichOneof("action") in ("install", "revert")
 
 
 def _needs_quiet(step: api.VolumeStep) -> bool:

@@ -46,24 +46,23 @@ def main() -> None:
 def _pause_all(
     threads: ThreadPoolExecutor, engine: Engine, containers: list[str], max_s: float
 ) -> None:
-    released, expired = threading.Event(), threading.Event()
+    released = threading.Event()
     began = time.monotonic()
 
     def resume_later(container: str, pausing: Future[str]) -> str:
         error = pausing.result()
-        if not released.wait(began + max_s - time.monotonic()):
-            expired.set()
+        released.wait(began + max_s - time.monotonic())
         # A pause that has failed may still have frozen some processes.
         resume_error = _resume(engine, container)
         return "" if error else resume_error
 
     pausing = {each: threads.submit(_pause, engine, each) for each in containers}
     resuming = {each: threads.submit(resume_later, each, pausing[each]) for each in containers}
-    _print_line(errors=_collect_errors(pausing))
+    _print_line(errors=_collect_errors(pausing), ends_at_s=began + max_s)
     sys.stdin.read()
     released.set()
     errors = _collect_errors(resuming)
-    _print_line(errors=errors, expired=expired.is_set(), seconds=time.monotonic() - began)
+    _print_line(errors=errors, seconds=time.monotonic() - began)
 
 
 def _collect_errors(results: dict[str, Future[str]]) -> dict[str, str]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import sys
+import time
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections import Counter
 from collections.abc import (
@@ -37,12 +39,14 @@ class PauseFailed(Exception):  # noqa: N818 - like RuntimeFailed
 
 @dataclass(slots=True)
 class Pause:
-    """The outcome of a pause, which is known once the pause has ended."""
-
-    # The time from the start of the pause to the end of the work in it.
+    # The tasks stay paused at least until time.monotonic() has this value, or the block ends.
+    ends_at_s: float = math.inf
+    # The time from the start of the pause to the end of the work in it. It is set afterwards.
     seconds: float = 0.0
-    # True if the tasks were resumed before that work had ended.
-    expired: bool = False
+
+    @property
+    def remaining_s(self) -> float:
+        return max(0.0, self.ends_at_s - time.monotonic())
 
 
 @dataclass(eq=False, slots=True)
@@ -95,14 +99,16 @@ class Pauses:
             starting = asyncio.create_task(_start_pauser(freezer, str(max_s), containers))
             try:
                 pauser = await asyncio.shield(starting)
-                errors: dict[str, str] = (await _read_report(pauser))["errors"]
+                paused = await _read_report(pauser)
+                errors: dict[str, str] = paused["errors"]
+                pause.ends_at_s = paused["ends_at_s"]
                 # A task that has just exited can't be paused, and needn't be.
                 running = await freezer.find_writers(names) if errors else ()
                 _raise_first("Can't pause", {c: errors[c] for c in errors if c in running})
                 yield pause
             finally:
                 report = await uninterrupted(_end_pause(freezer, starting, containers))
-            pause.seconds, pause.expired = report["seconds"], report["expired"]
+            pause.seconds = report["seconds"]
             _raise_first("Something has ended the pause of", report["errors"])
 
     @asynccontextmanager

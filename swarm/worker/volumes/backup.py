@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -13,20 +13,27 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.room import room_bytes
+from swarm.images.room import is_disk_full_error, room_bytes
 from swarm.model.limits import SNAPSHOT_COMMAND_S_MAX
 from swarm.model.units import NS_PER_SECOND, human_size
 from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.port import ExecOptions, Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import measure_volume
 from swarm.worker.volumes.restic import VOLUMES, Restic
-from swarm.worker.volumes.sandbox import printable
+from swarm.worker.volumes.sandbox import DiskFull, printable
 from swarm.worker.volumes.snapshot import Snapshot, take_snapshot
 
 _PROGRESS_S = 0.5
 _OUTPUT_BYTES_MAX = 300
 _START_TIMEOUT_S = 5.0  # A cancelled backup waits this long for the command `after` to start.
+_CLONING_FILE_SYSTEMS = ("xfs", "btrfs")
+_NO_COPY_HINT = (
+    "With the label swarm.snapshot.max-pause=0, a backup needs no second copy. That is fine for "
+    "files such as photos, but never for a database."
+)
 
 
 async def back_up(
@@ -37,6 +44,7 @@ async def back_up(
     runtime: Runtime,
     hostname: str,
     progress: ReportProgress,
+    gate: Gate,
 ) -> api.StepResult:
     """Take a snapshot below `work`, upload it, and expire old backups. Raise StepFailed."""
     warnings: list[str] = []
@@ -44,38 +52,54 @@ async def back_up(
     await restic.check_access()
     async with _temporary_path(work / "snapshot") as into, AsyncExitStack() as commands:
         await commands.enter_async_context(_run_commands(step, runtime, warnings, progress))
-        snapshot = Snapshot(folder_by_volume, time.time_ns())
         if step.max_pause_ns:
-            sizes = [await measure_volume(folder) for folder in folder_by_volume.values()]
-            total_bytes = sum(size.used_bytes for size in sizes)
-            async with _report_growth(work, "taking a snapshot", total_bytes, progress):
+            async with _watch_room(folder_by_volume, work, progress):
                 snapshot = await take_snapshot(
-                    folder_by_volume, into, runtime.pauses, step.max_pause_ns / NS_PER_SECOND
+                    folder_by_volume, into, runtime.pauses, step.max_pause_ns / NS_PER_SECOND, gate
                 )
             await commands.aclose()
-        folders = snapshot.folder_by_volume
-        backup = await restic.upload(
-            folders,
-            {name: await measure_volume(folder) for name, folder in folders.items()},
-            api.VolumeBackup(
-                taken_at_ns=snapshot.taken_at_ns, series=step.series, hostname=hostname
-            ),
-            progress,
+            await gate.request_stage(api.BACKUP_STAGE_UPLOAD)
+        else:
+            await gate.request_stage(api.BACKUP_STAGE_PAUSE)
+            is_together = await gate.request_stage(api.BACKUP_STAGE_RESUME)
+            await gate.request_stage(api.BACKUP_STAGE_UPLOAD)
+            snapshot = Snapshot(folder_by_volume, time.time_ns(), is_together=is_together)
+        backup = api.VolumeBackup(
+            taken_at_ns=snapshot.taken_at_ns, series=step.series, hostname=hostname
         )
-    result = api.StepResult(backup=backup, paused_ns=snapshot.paused_ns)
+        if step.HasField("part"):
+            backup.part.CopyFrom(step.part)
+            backup.part.is_together = snapshot.is_together
+        folders = snapshot.folder_by_volume
+        size_by_volume = {name: await measure_volume(folder) for name, folder in folders.items()}
+        backup = await restic.upload(folders, size_by_volume, backup, progress)
+    result = await expire_and_check(step, restic, backup, progress)
+    result.paused_ns = snapshot.paused_ns
+    result.warning = " ".join([*warnings, result.warning]).strip()
+    return result
+
+
+async def expire_and_check(
+    step: api.BackUpStep | api.BackUpStateStep,
+    restic: Restic,
+    backup: api.VolumeBackup,
+    progress: ReportProgress,
+) -> api.StepResult:
+    """Look after the repository once a backup is uploaded, and return the step's result."""
+    result = api.StepResult(backup=backup)
+    whole_set_id = step.whole_set_id if isinstance(step, api.BackUpStep) else ""
     try:
         progress("expiring old backups", 0, 0)
-        await restic.expire(backup, step.keep)
+        await restic.expire(backup, step.keep, whole_set_id)
     except StepFailed as error:
-        warnings.append(f"Old backups weren't expired. {error}")
-    if step.check:
+        result.warning = f"Old backups weren't expired. {error}"
+    if step.check or step.check_all:
         try:
             progress("checking the repository", 0, 0)
-            await restic.check()
+            await restic.check(reads_all=step.check_all)
             result.checked = True
         except StepFailed as error:
-            warnings.append(f"The repository's check has failed. {error}")
-    result.warning = " ".join(warnings)
+            result.damage = f"The repository's check has failed. {error}"
     return result
 
 
@@ -108,6 +132,34 @@ async def download(
             if any(path.is_symlink() or not path.is_dir() for path in (volumes, volumes / source)):
                 raise StepFailed(f"Backup {short_id} has no folder for {describe_volume(source)}.")
             (volumes / source).rename(folder)
+
+
+@asynccontextmanager
+async def _watch_room(
+    folder_by_volume: Mapping[str, Path], work: Path, progress: ReportProgress
+) -> AsyncGenerator[None]:
+    """Check that a snapshot fits into `work`, and report its progress during the block."""
+    folders = folder_by_volume.values()
+    used_bytes = sum([(await measure_volume(folder)).used_bytes for folder in folders])
+    if used_bytes > (room := room_bytes(work)) and not _may_clone(folders, work):
+        raise StepFailed(
+            f"The snapshot needs {human_size(used_bytes)}, but the node's disk has room for only "
+            f"{human_size(room)}. {_NO_COPY_HINT}"
+        )
+    try:
+        async with _report_growth(work, "taking a snapshot", used_bytes, progress):
+            yield
+    except StepFailed as error:
+        if isinstance(error, DiskFull) or is_disk_full_error(str(error)):
+            raise StepFailed(f"The node's disk is too full for a copy. {_NO_COPY_HINT}") from None
+        raise
+
+
+def _may_clone(folders: Iterable[Path], work: Path) -> bool:
+    """Return True if copies in `work` may share their blocks with one of the folders."""
+    return file_system_type(work.resolve()) in _CLONING_FILE_SYSTEMS and any(
+        folder.stat().st_dev == work.stat().st_dev for folder in folders
+    )
 
 
 @asynccontextmanager

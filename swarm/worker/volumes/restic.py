@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from swarm import api
-from swarm.model.limits import LISTED_BACKUPS_MAX
+from swarm.model.limits import LISTED_BACKUPS_MAX, SET_PARTS_MAX
 from swarm.worker.volumes import s3
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import VolumeSize
@@ -38,6 +38,10 @@ _AFTER_PID_3 = ("sh", "-c", '(:); exec "$@"', "sh", _RESTIC)
 _VOLUME_PATH = re.compile(rf"{VOLUMES}/([a-zA-Z0-9][a-zA-Z0-9_.-]{{0,254}})")
 _BACKUP_ID = re.compile("[0-9a-f]{64}")
 _SIZES = re.compile(r"(\d{1,18})/(\d{1,18})")
+_SET_ID = re.compile("[a-zA-Z0-9_.-]{1,64}")
+_PART = re.compile(r"([1-9]\d{0,5})/([1-9]\d{0,5})/(\d{1,18})/([01])")
+# The parts of stack backups have this after their series, so that they expire only each other.
+_PARTS_SUFFIX = ".stack"
 _TEXT_LENGTH_MAX = 255
 # These are the words of restic, of its libraries, and of the common S3 servers.
 _RETRY = re.compile(r"(\w+\(.*?\)) returned error, retrying after \S+ (.*)")
@@ -52,6 +56,8 @@ _FULL = re.compile(
     re.IGNORECASE,
 )
 _DENIED = re.compile("access denied|access key|signature|forbidden", re.IGNORECASE)
+_CERTIFICATE = re.compile("x509: .*")
+_URL_LOGIN = re.compile(r"//\S*@")
 _FATAL = re.compile("Fatal: .*")
 
 
@@ -88,17 +94,50 @@ class Restic:
         self._cache = cache / "restic" if cache else None
         self._name = f"{repository.target_name}/{repository.name}"
 
-    async def prepare_repository(self, key: str) -> None:
-        """Create the repository if it is missing, and make sure that `key` opens it."""
+    async def prepare_repository(self, step: api.PrepareRepositoryStep) -> api.StepResult:
+        """Make sure that the step's key opens the repository, as far as its use allows."""
         try:
-            await self._run("cat", "config", "--no-lock", password=key)
+            listed = await self._list_snapshots(password=step.key)
         except _MissingRepository:
-            await self._run("init")
+            if step.use not in (api.REPOSITORY_USE_ANY, api.REPOSITORY_USE_BACKUP):
+                raise
+            # The key comes first, because it proves that this repository is the service's own.
+            await self._run("init", password=step.key)
+            await self._add_password(self._repository.password, known=step.key)
+            return api.StepResult(is_last_missing=bool(step.last_backup_id))
         except _WrongPassword:
-            pass
-        else:
-            return
-        await self._run("key", "add", stdin=f"{key}\n".encode())
+            return await self._admit_key(step)
+        if step.use == api.REPOSITORY_USE_BACKUP:
+            try:
+                await self.check_access()
+            except _WrongPassword:
+                if listed:
+                    raise
+                # The attempt that created the repository was interrupted.
+                await self._add_password(self._repository.password, known=step.key)
+        ids = {"", *(stored.backup.id for stored in listed if stored)}
+        return api.StepResult(is_last_missing=step.last_backup_id not in ids)
+
+    async def _admit_key(self, step: api.PrepareRepositoryStep) -> api.StepResult:
+        """Add the step's key to a repository that it doesn't open, or refuse to."""
+        if step.use in (api.REPOSITORY_USE_ANY, api.REPOSITORY_USE_RESTORE):
+            await self._add_password(step.key, known=self._repository.password)
+            return api.StepResult()
+        if step.use == api.REPOSITORY_USE_BACKUP:
+            error = (
+                f"The service's key doesn't open repository {self._name}. The repository may have "
+                "been swapped, or was made with another target name or password. Put the right one "
+                "back, or move this one away so that the next backup creates a new one."
+            )
+            return api.StepResult(error=error, is_last_missing=True)
+        await self.check_access()
+        raise StepFailed(
+            f"The service's key doesn't open repository {self._name}, and a rehearsal can't add "
+            "it. Use the target name that the backups were made with."
+        )
+
+    async def _add_password(self, new: str, *, known: str) -> None:
+        await self._run("key", "add", password=known, stdin=f"{new}\n".encode())
 
     async def read_backups(self, *, create: bool = False) -> list[api.VolumeBackup]:
         """Return the backups, oldest first. A missing repository has none."""
@@ -109,6 +148,10 @@ class Restic:
                 await self._run("init")
             return []
         return [stored.backup for stored in found[-LISTED_BACKUPS_MAX:]]
+
+    async def forget(self, backup_ids: Sequence[str]) -> None:
+        """Delete backups and their data. A backup that is already gone is no error."""
+        await self._run("forget", "--prune", *filter(_BACKUP_ID.fullmatch, backup_ids))
 
     async def find_backup(self, backup_id: str) -> StoredBackup:
         for stored in await self._list_backups(backup_id):
@@ -127,7 +170,7 @@ class Restic:
         backup: api.VolumeBackup,
         progress: ReportProgress,
     ) -> api.VolumeBackup:
-        """Back up the folders with the time, series and hostname of `backup`.
+        """Back up the folders with the time, series, hostname and part of `backup`.
 
         A file may be left out only if it has vanished, because tasks may be using the folders.
         """
@@ -146,7 +189,7 @@ class Restic:
             if "item" in (failure := _parse_object(line)):
                 failures.append(failure)
 
-        tags = [f"series={backup.series}", _time_tag(backup)]
+        tags = [_series_tag(backup), _time_tag(backup), *_part_tags(backup.part)]
         tags += (f"bytes.{name}={size}/{used}" for name, (size, used) in size_by_volume.items())
         taken_at = datetime.fromtimestamp(backup.taken_at_ns / 1e9, UTC)
         folders = {f"{VOLUMES}/{name}": folder for name, folder in folder_by_volume.items()}
@@ -175,18 +218,22 @@ class Restic:
             text += f" Don't restore backup {ids[0][:8]}, which couldn't be deleted."
         return StepFailed(text)
 
-    async def expire(self, newest: api.VolumeBackup, keep: Mapping[str, int]) -> None:
+    async def expire(
+        self, newest: api.VolumeBackup, keep: Mapping[str, int], whole_set_id: str = ""
+    ) -> None:
         """Delete the backups of the series of `newest` that no rule keeps, and their data."""
         if rules := [f"--keep-{rule}={count}" for rule, count in keep.items() if count]:
             # A node with a wrong clock may have made backups that seem newer than this one.
             await self._run(
-                "forget", "--prune", f"--tag=series={newest.series}", "--group-by=",
-                f"--keep-tag={_time_tag(newest)}", *rules,
+                "forget", "--prune", f"--tag={_series_tag(newest)}", "--group-by=",
+                f"--keep-tag={_time_tag(newest)}", f"--keep-tag=set={whole_set_id}", *rules,
             )  # fmt: skip
 
-    async def check(self) -> None:
-        """Verify the repository's structure, and a random part of its data."""
-        await self._run("check", f"--read-data-subset={_CHECKED_PART}")
+    async def check(self, *, reads_all: bool = False) -> None:
+        """Verify the repository's structure, and a random part of its data or all of it."""
+        await self._run(
+            "check", "--read-data" if reads_all else f"--read-data-subset={_CHECKED_PART}"
+        )
 
     async def restores_holes(self) -> bool:
         lines: list[bytes] = []
@@ -205,13 +252,20 @@ class Restic:
         )  # fmt: skip
 
     async def _list_backups(self, *ids: str) -> list[StoredBackup]:
+        found = filter(None, await self._list_snapshots(*ids))
+        return sorted(found, key=lambda stored: stored.backup.taken_at_ns)
+
+    async def _list_snapshots(self, *ids: str, password: str = "") -> list[StoredBackup | None]:
+        """Return restic's snapshots, with None for each one that isn't a valid backup."""
         lines: list[bytes] = []
 
         def keep_list(line: bytes) -> None:
             if line.startswith((b"[", b"null")):
                 lines[:] = [line]
 
-        ended = await self._run("snapshots", "--json", "--no-lock", *ids, on_output=keep_list)
+        ended = await self._run(
+            "snapshots", "--json", "--no-lock", *ids, password=password, on_output=keep_list
+        )
         try:
             return await asyncio.to_thread(_parse_backups, lines[0])
         except (LookupError, ValueError, TypeError):
@@ -241,18 +295,22 @@ class Restic:
     def _complete_sandbox(self, sandbox: Sandbox, password: str) -> Sandbox:
         repository, cache = self._repository, self._cache
         location = repository.s3_location.rstrip("/")
+        certificates = s3.find_certificates() if location else {}
         if cache:
             cache.mkdir(exist_ok=True)
         return replace(
             sandbox,
             read_only={
                 **sandbox.read_only,
+                **certificates,
                 **(self._pipes.read_only if self._pipes else {}),
                 _RESTIC: Path(find_program("restic")),
             },
             writable={**sandbox.writable, **({_CACHE: cache} if cache else {})},
             fills=[*sandbox.fills, *([cache] if cache else [])],
             env={
+                **{path.rpartition("/")[2]: path for path in certificates},
+                **(s3.proxy_environment(repository) if location else {}),
                 **repository.environment,
                 "RESTIC_REPOSITORY": f"{location}/{repository.name}"
                 if location
@@ -278,7 +336,7 @@ class Restic:
                 request, reason = retry.groups()
                 now = time.monotonic()
                 is_old = now - first_failure_by_request.setdefault(request, now) > s3.OUTAGE_S_MAX
-                if is_old or _FULL.search(reason) or _DENIED.search(reason):
+                if is_old or any(words.search(reason) for words in (_FULL, _DENIED, _CERTIFICATE)):
                     raise self._explain([reason])
 
         argv = argv if self._cache else [*argv, "--no-cache"]
@@ -301,6 +359,7 @@ class Restic:
 
         def quote(pattern: re.Pattern[str]) -> str:
             text = next((printable(line.encode()) for line in lines if pattern.search(line)), "")
+            text = _URL_LOGIN.sub("//***@", text)
             # A short value would also hide parts of ordinary words.
             for secret in (each for each in secrets if len(each) >= 8):
                 text = text.replace(secret, "***")
@@ -318,10 +377,16 @@ class Restic:
             )
         # Other lines name the files of a volume, and these names can have any words.
         lines = [line for line in lines if f"{VOLUMES}/" not in line] or lines
+        if reason := quote(_CERTIFICATE):
+            return StepFailed(
+                f"The certificate of backup target {target} isn't valid "
+                f"({reason.partition('x509: ')[2]}). If it is from your own CA, add that to each "
+                "node's certificates, or set SSL_CERT_FILE for swarmd."
+            )
         if reason := quote(_DENIED):
             return StepFailed(
-                f"Backup target {target} refuses access ({reason}). Check the keys in its "
-                "--env-file, and their rights."
+                f"Backup target {target} refuses access ({reason}). Check the rights of its keys, "
+                f"or replace them with `swarmctl backup-target update --env-file FILE {target}`."
             )
         if quote(_MISSING):
             return _MissingRepository(f"Repository {self._name} doesn't exist.")
@@ -358,6 +423,27 @@ def _has_vanished(failure: Mapping[str, Any], folder_by_volume: Mapping[str, Pat
     return False
 
 
+def _series_tag(backup: api.VolumeBackup) -> str:
+    return f"series={backup.series}{_PARTS_SUFFIX if backup.part.set_id else ''}"
+
+
+def _part_tags(part: api.BackupPart) -> list[str]:
+    numbers = f"{part.number}/{part.count}/{part.release}/{part.is_together:d}"
+    return [f"set={part.set_id}", f"part={numbers}"] if part.set_id else []
+
+
+def _parse_part(value_by_tag: Mapping[str, str]) -> api.BackupPart | None:
+    set_id, numbers = value_by_tag.get("set", ""), _PART.fullmatch(value_by_tag.get("part", ""))
+    if not numbers or not _SET_ID.fullmatch(set_id):
+        return None
+    number, count, release, is_together = map(int, numbers.groups())
+    if not number <= count <= SET_PARTS_MAX:
+        return None
+    return api.BackupPart(
+        set_id=set_id, number=number, count=count, release=release, is_together=bool(is_together)
+    )
+
+
 def _time_tag(backup: api.VolumeBackup) -> str:
     return f"time={backup.taken_at_ns // 1_000_000_000}"
 
@@ -370,9 +456,8 @@ def _parse_object(line: bytes) -> dict[str, Any]:
     return {}
 
 
-def _parse_backups(listed: bytes) -> list[StoredBackup]:
-    found = filter(None, map(_parse_backup, json.loads(listed) or ()))
-    return sorted(found, key=lambda stored: stored.backup.taken_at_ns)
+def _parse_backups(listed: bytes) -> list[StoredBackup | None]:
+    return [*map(_parse_backup, json.loads(listed) or ())]
 
 
 def _parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
@@ -383,14 +468,16 @@ def _parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
     for path in filter(None, map(_VOLUME_PATH.fullmatch, shown.get("paths") or ())):
         sizes = _SIZES.fullmatch(value_by_tag.get(f"bytes.{path[1]}", ""))
         size_by_volume[path[1]] = VolumeSize(*map(int, sizes.groups() if sizes else ()))
+    series = value_by_tag.get("series", "").removesuffix(_PARTS_SUFFIX)
     try:
         backup = api.VolumeBackup(
             id=shown["id"],
             taken_at_ns=round(datetime.fromisoformat(shown["time"]).timestamp() * 1e6) * 1000,
             volumes=sorted(size_by_volume),
             size_bytes=sum(size.size_bytes for size in size_by_volume.values()),
-            series=printable(value_by_tag.get("series", "").encode())[:_TEXT_LENGTH_MAX],
+            series=printable(series.encode())[:_TEXT_LENGTH_MAX],
             hostname=printable(shown.get("hostname", "").encode())[:_TEXT_LENGTH_MAX],
+            part=_parse_part(value_by_tag),
         )
     except ValueError:
         return None

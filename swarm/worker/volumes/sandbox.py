@@ -49,6 +49,10 @@ _ERROR_LINE_BYTES_MAX = 500
 OnLine = Callable[[bytes], None]
 
 
+class DiskFull(StepFailed):
+    pass
+
+
 class Ended(NamedTuple):
     exit_code: int
     # The last lines of stderr, shortened and without control characters.
@@ -205,8 +209,8 @@ def check_root() -> None:
         raise StepFailed("swarmd must run as root to back up, restore, move or copy volumes.")
 
 
-def disk_full(folder: Path) -> StepFailed:
-    return StepFailed(
+def disk_full(folder: Path) -> DiskFull:
+    return DiskFull(
         f"The node's disk is too full for a copy in {folder}. Free some space there, and try again."
     )
 

@@ -12,22 +12,28 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.model.volumes import describe_volume
 from swarm.worker.runtime.pauses import PauseFailed, Pauses
 from swarm.worker.volumes.changes import COPY, VOLUME
+from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes
 from swarm.worker.volumes.sandbox import Sandbox, disk_full
 
 # rsync exits with these codes if files have changed or vanished while it was reading them.
 _RSYNC_PARTIAL = (23, 24)
+# A part that waits for the others repeats its pass, but spends at most a fifth of its time on that.
+_REFRESH_S_MIN = 2.0
+_REFRESH_REST_FACTOR = 4
 
 
 class Snapshot(NamedTuple):
     folder_by_volume: Mapping[str, Path]
     taken_at_ns: int
     paused_ns: int = 0
+    is_together: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +63,17 @@ class FolderCopy:
 
 
 async def take_snapshot(
-    folder_by_volume: Mapping[str, Path], into: Path, pauses: Pauses, max_pause_s: float
+    folder_by_volume: Mapping[str, Path],
+    into: Path,
+    pauses: Pauses,
+    max_pause_s: float,
+    gate: Gate | None = None,
 ) -> Snapshot:
     """Copy the volumes into the new folder `into`, which the caller must delete in any case.
 
     The copies hold what killing all tasks at one instant would leave. Otherwise raise StepFailed.
     """
+    gate = gate or Gate()
     await asyncio.to_thread(into.mkdir, mode=0o700)
     copies = [
         FolderCopy(name, volume, into / "copies" / name, into / "work" / name)
@@ -72,14 +83,26 @@ async def take_snapshot(
         copy.folder.mkdir(parents=True)
         copy.work.mkdir(parents=True)
         await copy.make_pass(is_last=False)
+    refreshing = asyncio.create_task(_refresh_copies(copies))
+    try:
+        await gate.request_stage(api.BACKUP_STAGE_PAUSE)
+    finally:
+        await cancel_and_wait(refreshing)
     try:
         async with pauses.pause_writers(folder_by_volume, max_pause_s) as pause:
             taken_at_ns = time.time_ns()
+            resuming = gate.request_stage(api.BACKUP_STAGE_RESUME)
             # The pass continues after the pause has expired, to find out how long it takes.
             failure = await _make_last_passes(copies)
+            is_late = not pause.remaining_s
+            if failure is None:
+                await asyncio.wait([resuming], timeout=min(pause.remaining_s, max_pause_s))
+            is_together = resuming.done() and resuming.result() and pause.remaining_s > 0
+            if not resuming.done():
+                gate.request_stage(api.BACKUP_STAGE_UPLOAD)  # This withdraws the pause's id.
     except PauseFailed as error:
         raise StepFailed(str(error)) from None
-    if pause.expired:
+    if is_late:
         raise StepFailed(
             f"The snapshot needs a pause of {pause.seconds:.1f} s, but the tasks were resumed "
             f"after {max_pause_s:g} s. Set the label swarm.snapshot.max-pause="
@@ -89,7 +112,18 @@ async def take_snapshot(
     if failure is not None:
         raise failure
     folders = {copy.name: copy.folder for copy in copies}
-    return Snapshot(folders, taken_at_ns, int(pause.seconds * 1e9))
+    return Snapshot(folders, taken_at_ns, int(pause.seconds * 1e9), is_together)
+
+
+async def _refresh_copies(copies: list[FolderCopy]) -> None:
+    """Keep the last pass short. It makes up for a pass that has failed or was cancelled."""
+    took_s = 0.0
+    while True:
+        await asyncio.sleep(max(_REFRESH_S_MIN, _REFRESH_REST_FACTOR * took_s))
+        began_s = time.monotonic()
+        for copy in copies:
+            await copy.make_pass(is_last=False)
+        took_s = time.monotonic() - began_s
 
 
 async def _make_last_passes(copies: list[FolderCopy]) -> StepFailed | None:

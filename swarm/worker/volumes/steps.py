@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -13,13 +14,15 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.host.background import Background
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.trees import remove_tree
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.limits import ERROR_LENGTH_MAX
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
 from swarm.worker.runtime.port import Runtime
 from swarm.worker.volumes import rsync
 from swarm.worker.volumes.folders import Folders
+from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed, describe_failure
 from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.receiving import Receiver
@@ -56,6 +59,7 @@ class Steps:
         self._background = Background()
         self._task_by_step_id: dict[str, asyncio.Task[None]] = {}
         self._progress_by_step_id: dict[str, api.TransferProgress] = {}
+        self._gate_by_step_id: dict[str, Gate] = {}
         # This is None until the managers have said which transfers exist.
         self._transfer_ids: Collection[str] | None = None
         self._deleting = asyncio.Lock()
@@ -68,6 +72,9 @@ class Steps:
                 self._task_by_step_id[step.id] = task
                 # A task can be cancelled before its first line runs, so a callback reports its end.
                 task.add_done_callback(lambda _: self._report_end(step, result))
+            case effects.ContinueStep(step_id, stage, is_together):
+                if gate := self._gate_by_step_id.get(step_id):
+                    gate.open_stage(stage, is_together=is_together)
             case effects.CancelStep(step_id):
                 task = self._task_by_step_id.get(step_id)
                 if task is not None and not task.cancelling():
@@ -80,7 +87,15 @@ class Steps:
         return list(self._progress_by_step_id.values())
 
     async def read_repository(self, request: api.ReadRepositoryRequest) -> list[api.VolumeBackup]:
-        async with self._open_restic(request.repository) as restic:
+        async with AsyncExitStack() as held:
+            cache = None
+            if request.forget_ids:
+                held.enter_context(self.folders.hold(name := secrets.token_hex(8)))
+                cache = await self.folders.make_work_folder(name)
+                held.push_async_callback(finish_in_thread, remove_tree, cache.parent)
+            restic = await held.enter_async_context(self._open_restic(request.repository, cache))
+            if request.forget_ids:
+                await restic.forget(request.forget_ids)
             return await restic.read_backups(create=request.create)
 
     async def close(self) -> None:
@@ -99,10 +114,12 @@ class Steps:
         result.step_id = step.id
         result.error = result.error[:ERROR_LENGTH_MAX]
         result.warning = result.warning[:ERROR_LENGTH_MAX]
+        result.damage = result.damage[:ERROR_LENGTH_MAX]
 
     def _report_end(self, step: api.VolumeStep, result: api.StepResult) -> None:
         del self._task_by_step_id[step.id]
         self._progress_by_step_id.pop(step.id, None)
+        self._gate_by_step_id.pop(step.id, None)
         if step.WhichOneof("action") in ("install", "retire", "discard"):
             self._node.deliver(events.VolumesRemoved())
         self._node.deliver(events.StepEnded(result))
@@ -130,7 +147,7 @@ class Steps:
         match step.WhichOneof("action"):
             case "prepare_repository":
                 async with self._open_restic(step.prepare_repository.repository) as restic:
-                    await restic.prepare_repository(step.prepare_repository.key)
+                    return await restic.prepare_repository(step.prepare_repository)
             case "back_up":
                 return await self._back_up(step, progress)
             case "download":
@@ -161,11 +178,17 @@ class Steps:
         from swarm.worker.volumes.backup import back_up
 
         node = self._node
+
+        def report_wait(awaited: api.BackupGate) -> None:
+            node.deliver(events.StepWaits(step.id, awaited))
+
+        gate = Gate(report_wait if step.back_up.HasField("gate") else None)
+        self._gate_by_step_id[step.id] = gate
         volumes = await self.folders.find_data(step.volumes)
         work = await self.folders.make_work_folder(step.transfer_id)
         async with self._open_restic(step.back_up.repository, work) as restic:
             return await back_up(
-                step.back_up, restic, volumes, work, node.runtime, node.hostname, progress
+                step.back_up, restic, volumes, work, node.runtime, node.hostname, progress, gate
             )
 
     async def _copy(self, step: api.VolumeStep, progress: ReportProgress) -> None:

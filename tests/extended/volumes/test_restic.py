@@ -5,13 +5,15 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import os
 import secrets
 import signal
+import ssl
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import nullcontext
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -31,6 +33,8 @@ from tests.support.volumes.s3 import S3, SECRET_KEY, serve_s3
 from tests.support.waiting import until
 
 pytestmark = needs(*TRANSFERS)
+
+MISSING = api.StepResult(is_last_missing=True)
 
 
 @pytest.fixture
@@ -81,7 +85,7 @@ async def test_repository_is_created_once_and_needs_its_password(tmp_path: Path)
         assert not [*(tmp_path / "repository").iterdir()]
         await steps.open_restic(PASSWORD).read_backups(create=True)
         wrong = steps.open_restic("another-password")
-        for attempt in (wrong.read_backups(create=True), wrong.prepare_repository("another-key")):
+        for attempt in (wrong.read_backups(create=True), steps.prepare("another", key="other")):
             with pytest.raises(StepFailed, match="password of backup target offsite doesn't open"):
                 await attempt
         await steps.prepare()
@@ -99,11 +103,11 @@ async def test_only_older_backups_of_the_series_expire(steps: Steps, volumes: di
     assert await list_ids(steps) == [other.backup.id, last.backup.id, future.id]
 
 
-async def test_damaged_repository_is_a_warning(steps: Steps, volumes: dict[str, Path]):
+async def test_damaged_repository_fails_the_check(steps: Steps, volumes: dict[str, Path]):
     await steps.back_up(volumes)
     max((steps.folder / "repository/data").glob("*/*"), key=lambda f: f.stat().st_size).unlink()
     result = await steps.back_up(volumes, check=True)
-    assert result.warning.startswith("The repository's check has failed.")
+    assert result.damage.startswith("The repository's check has failed.")
     assert not result.checked
     with pytest.raises(StepFailed):
         await steps.download(result.backup, "data", steps.folder / "staging")
@@ -267,3 +271,104 @@ async def test_s3_outage_ends_an_upload_soon(
     with pytest.raises(StepFailed, match="Can't reach backup target offsite"):
         await asyncio.wait_for(running, 45)
     assert not (tmp_path / "steps/work/snapshot").exists()
+
+
+async def test_backup_needs_the_services_own_repository(tmp_path: Path, volumes: dict[str, Path]):
+    use = api.REPOSITORY_USE_BACKUP
+    async with serve_repository(tmp_path) as steps:
+        with pytest.raises(StepFailed, match="doesn't exist"):
+            await steps.prepare(use=api.REPOSITORY_USE_RESTORE)
+        assert await steps.prepare(use=use, last_backup_id="0" * 64) == MISSING
+        last_id = (await steps.back_up(volumes)).backup.id
+        assert await steps.prepare(use=use, last_backup_id=last_id) == api.StepResult()
+        assert await steps.prepare(use=use, last_backup_id="0" * 64) == MISSING
+        swapped = await steps.prepare(use=use, key="key-of-another-service")
+        assert ("may have been swapped" in swapped.error, swapped.is_last_missing) == (True, True)
+        with pytest.raises(StepFailed, match="password of backup target offsite doesn't open"):
+            await steps.prepare("another-password", use=use)
+    assert len([*(tmp_path / "repository/keys").iterdir()]) == 2
+
+
+async def test_half_created_repository_gets_the_password(tmp_path: Path):
+    async with serve_repository(tmp_path) as steps:
+        await steps.open_restic().read_backups(create=True)
+        assert await steps.prepare(use=api.REPOSITORY_USE_BACKUP) == api.StepResult()
+        await steps.open_restic(PASSWORD).check_access()
+
+
+async def test_rehearsal_writes_nothing(steps: Steps, volumes: dict[str, Path]):
+    backup = (await steps.back_up(volumes)).backup
+    # A folder's mtime also shows a lock that has come and gone.
+    paths = [*(steps.folder / "repository").rglob("*")]
+    before = [path.stat().st_mtime_ns for path in paths]
+    await steps.prepare(use=api.REPOSITORY_USE_REHEARSAL)
+    with pytest.raises(StepFailed, match="a rehearsal can't add it"):
+        await steps.prepare(use=api.REPOSITORY_USE_REHEARSAL, key="another-key")
+    assert await list_ids(steps) == [backup.id]
+    await steps.download(backup, "data", steps.folder / "staging")
+    assert [path.stat().st_mtime_ns for path in paths] == before
+
+
+async def test_backup_without_a_pause_needs_no_room_for_a_copy(tmp_path: Path):
+    async with serve_repository(tmp_path) as steps:
+        await steps.prepare()
+        (tmp_path / "work/restic").rename(tmp_path / "cache")
+        (tmp_path / "work").rmdir()
+        with mount_tmpfs(tmp_path / "work", "400m") as disk:
+            (photos := disk / "photos").mkdir()
+            (photos / "file").write_bytes(os.urandom(260 * MIB))
+            with pytest.raises(StepFailed, match=r"snapshot needs 27.*MB.*max-pause=0.*database"):
+                await steps.back_up({"photos": photos})
+            await steps.back_up({"photos": photos}, max_pause_ns=0)
+
+
+@asynccontextmanager
+async def serve_relay(
+    to: str, connects: list[bytes] | None = None, tls: ssl.SSLContext | None = None
+) -> AsyncGenerator[str]:
+    """Pass connections on to HOST:PORT. With `connects`, be a proxy and record its requests."""
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(MIB):
+                writer.write(data)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if connects is not None:
+            connects.append(await reader.readuntil(b"\r\n\r\n"))
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        answers, requests = await asyncio.open_connection(*to.split(":"))
+        await asyncio.gather(copy(reader, requests), copy(answers, writer))
+
+    async with await asyncio.start_server(relay, "127.0.0.1", 0, ssl=tls) as server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+async def test_s3_is_reached_with_swarmds_proxy_and_ca(
+    s3: S3, tmp_path: Path, volumes: dict[str, Path], monkeypatch: pytest.MonkeyPatch
+):
+    create = (
+        "openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out ca.pem -subj /CN=s3 "
+        "-addext subjectAltName=DNS:s3.invalid"
+    )
+    subprocess.run(create.split(), cwd=tmp_path, check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "ca.pem", tmp_path / "key.pem")
+    steps = steps_for("s3:https://s3.invalid/backups", tmp_path / "steps")
+    connects: list[bytes] = []
+    async with (
+        serve_relay(s3.location.split("/")[2], tls=tls) as server,
+        serve_relay(server, connects) as proxy,
+    ):
+        monkeypatch.setenv("https_proxy", f"http://user:secret@{proxy}")
+        with pytest.raises(StepFailed, match=r"offsite isn't valid \(certificate signed by unkn"):
+            await asyncio.wait_for(steps.prepare(), 15)
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+        await steps.prepare()
+        await steps.back_up(volumes)
+    assert all(base64.b64encode(b"user:secret") in head for head in connects)
+    with pytest.raises(StepFailed, match=r"s3.invalid through swarmd's proxy \(connection refused"):
+        await steps.prepare()
+    monkeypatch.setenv("no_proxy", "s3.invalid")
+    with pytest.raises(StepFailed, match=r"at s3.invalid \("):
+        await steps.prepare()

@@ -55,10 +55,14 @@ class StepNode:
         self.server = AgentServer(self.guard, lambda: self.bundle, service)
         self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
         self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}
+        # The stages that steps have asked for.
+        self.awaited = asyncio.Queue[api.BackupGate]()
 
     def _on_event(self, event: events.Event) -> None:
         if isinstance(event, events.StepEnded):
             self._result_by_step_id[event.result.step_id].set_result(event.result)
+        elif isinstance(event, events.StepWaits):
+            self.awaited.put_nowait(event.awaited)
 
     def start(self, volumes: Sequence[str] = (), transfer_id: str = TRANSFER, **action: Any) -> str:
         """Start a step such as `install={}`, and return its id."""

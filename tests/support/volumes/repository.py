@@ -16,6 +16,7 @@ from swarm.host.background import Background
 from swarm.host.sockets.unix_path import short_path
 from swarm.worker.runtime.port import Runtime
 from swarm.worker.volumes import backup
+from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.pipe import SOCKETS, Pipes
 from swarm.worker.volumes.restic import Restic
 from swarm.worker.volumes.sandbox import Sandbox
@@ -40,8 +41,9 @@ class Steps:
         repository.MergeFrom(self.repository)
         return Restic(repository, self._pipes, node_id, self.folder / "work")
 
-    async def prepare(self) -> None:
-        await self.open_restic(PASSWORD).prepare_repository(KEY)
+    async def prepare(self, password: str = PASSWORD, **fields: Any) -> api.StepResult:
+        step = api.PrepareRepositoryStep(**{"key": KEY, **fields})
+        return await self.open_restic(password).prepare_repository(step)
 
     async def back_up(
         self, volumes: Mapping[str, Path], runtime: Runtime | None = None, **fields: Any
@@ -49,7 +51,7 @@ class Steps:
         step = api.BackUpStep(**{"series": "one", "max_pause_ns": 60 * 10**9, **fields})
         restic, work = self.open_restic(), self.folder / "work"
         return await backup.back_up(
-            step, restic, volumes, work, runtime or FakeRuntime(), "host", self._record
+            step, restic, volumes, work, runtime or FakeRuntime(), "host", self._record, Gate()
         )
 
     async def download(self, stored: api.VolumeBackup, source: str, staging: Path) -> None:

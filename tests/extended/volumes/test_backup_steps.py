@@ -1,0 +1,126 @@
+"""The steps of backups and restores on a node with real tasks, but without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarm import api
+from swarm.security.certificates import Role
+from swarm.worker.core import effects
+from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
+from tests.support.needs import OCI, TRANSFERS, needs
+from tests.support.task_runs import make_run
+from tests.support.volumes.nodes import StepNode, StepNodes
+from tests.support.waiting import until
+
+pytestmark = needs(*OCI, *TRANSFERS)
+
+PAUSE, RESUME, UPLOAD = api.BACKUP_STAGE_PAUSE, api.BACKUP_STAGE_RESUME, api.BACKUP_STAGE_UPLOAD
+PART = api.BackupPart(set_id="set1", number=1, count=2, release=7)
+WRITER = "while echo >>/data/log; do sleep 0.01; done"
+
+
+@dataclass
+class Site:
+    """A node, and a repository on another node."""
+
+    nodes: StepNodes
+    node: StepNode
+    repository: api.Repository
+
+    def start_backup(self, names: list[str], max_pause_s: float = 60, **fields: Any) -> str:
+        step = api.BackUpStep(
+            repository=self.repository, series="one", max_pause_ns=int(max_pause_s * 1e9), **fields
+        )
+        return self.node.start(names, "backup", back_up=step)
+
+    async def start_task(self, script: str, mount: api.Mount) -> None:
+        run = make_run("task", "task", DEMO_REFERENCE, args=("sh", "-c", script), mounts=[mount])
+        await self.node.runtime.prepare(run)
+        await self.node.runtime.start("task")
+
+    async def await_stage(self, stage: api.BackupStage.ValueType) -> None:
+        awaited = await self.node.awaited.get()
+        assert (awaited.stage, bool(awaited.pause_id)) == (stage, stage == RESUME)
+
+    def open_stage(self, step_id: str, stage: api.BackupStage.ValueType) -> None:
+        self.node.steps.perform_effect(effects.ContinueStep(step_id, stage, stage == RESUME))
+
+
+@pytest.fixture
+async def site(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Site]:
+    nodes = StepNodes(tmp_path)
+    is_docker = getattr(request, "param", "") == "docker"
+    dockerd = request.getfixturevalue("dockerd") if is_docker else None
+    node, store = await nodes.add("node", Role.MANAGER, dockerd), await nodes.add("store")
+    repository = api.Repository(target_name="t", name="db", password="secret", node=store.address)
+    await node.steps.read_repository(api.ReadRepositoryRequest(repository=repository, create=True))
+    yield Site(nodes, node, repository)
+    await nodes.close()
+
+
+def mount_volume(**fields: Any) -> api.Mount:
+    return api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data", **fields)
+
+
+async def await_write(log: Path) -> None:
+    await asyncio.to_thread(until, log.exists)
+    size = log.stat().st_size  # noqa: ASYNC240
+    await asyncio.to_thread(until, lambda: log.stat().st_size > size)
+
+
+@pytest.mark.parametrize(("max_pause_s", "is_together"), [(60, True), (3, False), (0, True)])
+async def test_part_is_together_if_resumed_in_time(site: Site, max_pause_s: int, is_together: bool):
+    await site.start_task(WRITER, mount_volume())
+    log = await site.node.folder_of("data") / "log"
+    step_id = site.start_backup(["data"], max_pause_s, part=PART, gate={})
+    await site.await_stage(PAUSE)
+    await await_write(log)
+    site.open_stage(step_id, PAUSE)
+    await site.await_stage(RESUME)
+    paused_bytes = log.stat().st_size
+    if is_together:
+        site.open_stage(step_id, RESUME)
+    await site.await_stage(UPLOAD)
+    site.open_stage(step_id, RESUME)
+    await await_write(log)
+    site.open_stage(step_id, UPLOAD)
+    result = await site.node.wait(step_id)
+    assert (result.error, result.backup.series) == ("", "one")
+    expected = api.BackupPart(is_together=is_together)
+    expected.MergeFrom(PART)
+    assert result.backup.part == expected
+    assert (result.backup.size_bytes == paused_bytes) == (result.paused_ns > 0) == bool(max_pause_s)
+
+
+async def test_waiting_part_keeps_its_copy_fresh(site: Site):
+    folder = await site.node.create_volume("data")
+    step_id = site.start_backup(["data"], part=PART, gate={})
+    await site.await_stage(PAUSE)
+    (folder / "late").touch()
+    work = await site.node.folders.make_work_folder("backup")
+    await asyncio.to_thread(until, (work / "snapshot/copies/data/late").exists)
+    assert (await site.node.cancel(step_id)).error == "The step was cancelled."
+
+
+async def test_parts_expire_only_parts_and_can_be_forgotten(site: Site):
+    await site.node.create_volume("data")
+
+    async def back_up(set_id: str) -> str:
+        part = api.BackupPart(set_id=set_id, number=1, count=1) if set_id else None
+        step_id = site.start_backup(["data"], 0, part=part, whole_set_id="a", keep={"last": 1})
+        return (await site.node.wait(step_id)).backup.id
+
+    single, whole, _, newest = [await back_up(set_id) for set_id in ("", "a", "b", "c")]
+    request = api.ReadRepositoryRequest(repository=site.repository)
+    read = site.node.steps.read_repository
+    assert [backup.id for backup in await read(request)] == [single, whole, newest]
+    request.forget_ids.append(whole)
+    for _ in range(2):
+        assert [backup.id for backup in await read(request)] == [single, newest]
