@@ -112,6 +112,7 @@ WORKLOADS = {
     "volumes": 4,
     "databases": 3,
     "transfers": 3,
+    "stack_backups": 2,
     "secrets": 4,
     "ports": 4,
     "placement": 4,

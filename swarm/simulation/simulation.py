@@ -26,6 +26,7 @@ from swarm.simulation.workloads.drills import check_drill
 from swarm.simulation.workloads.notices import Receiver
 from swarm.simulation.workloads.releases import ReleaseUser
 from swarm.simulation.workloads.restores import ClusterBackups
+from swarm.simulation.workloads.stack_backups import StackOwner
 from swarm.simulation.workloads.standalone import ContainerUser
 from swarm.simulation.workloads.transfers import TransferUser
 from swarm.simulation.workloads.users import Team
@@ -111,7 +112,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         receiver = Receiver(cluster)
         cluster.checks_at_rest.append(receiver.find_fault)
         spawn(loop, receiver.run())
-    users: list[ReleaseUser | CanaryUser | DatabaseUser | Team | TransferUser] = []
+    users: list[ReleaseUser | CanaryUser | DatabaseUser | StackOwner | Team | TransferUser] = []
     if "users" in scenario.workloads:
         users.append(Team(cluster))
     if "releases" in scenario.workloads:
@@ -122,6 +123,8 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     if "databases" in scenario.workloads:
         spawn(loop, backups.run(scenario.fault_period_s))
         users.append(DatabaseUser(cluster))
+    if "stack_backups" in scenario.workloads:
+        users.append(StackOwner(cluster))
     if "transfers" in scenario.workloads:
         users.append(TransferUser(cluster))
     awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]
@@ -137,7 +140,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         return drains or any(c.busy for c in clients) or loop.now < container_user.busy_until
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
-    if scenario.workloads & {"volumes", "databases", "transfers"}:
+    if scenario.workloads & {"volumes", "databases", "transfers", "stack_backups"}:
         spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     if scenario.rebalance_after_ns:

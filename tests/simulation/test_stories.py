@@ -7,8 +7,10 @@ from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.manager.core.transfers import backups, outcomes
 from swarm.manager.core.validate import visible_data
 from swarm.manager.core.volumes import anonymous
+from tests.support.stories.backups import BackupLostError
 from tests.support.stories.commands import RULED_METHODS, Story, new_spec
 from tests.support.stories.growth import (
     check_bounded,
@@ -40,7 +42,6 @@ METHODS_BY_REASON = {
         AppendAudit CreateChannel RemoveChannel TestChannel
     """,
     "It is RemoveNode and RotateRoot, and needs real certificates.": "RemoveStolenNode",
-    "It touches no volume. Each story has one target.": "CreateBackupTarget RemoveBackupTarget",
 }
 
 
@@ -63,6 +64,22 @@ def test_story_notices_an_early_expiry(monkeypatch) -> None:
     story.stack_rm()
     with pytest.raises(DataDeletedError):
         story.wait_days(days=6)
+
+
+def test_story_notices_a_copy_that_continues_the_series(monkeypatch) -> None:
+    def tell() -> None:
+        story = Story()
+        story.begin(workers=0, file={"app_db": ("single", "a")})
+        story.volume_backup(volume="a@n1")
+        story.restore_a_copy(commands_ago=0, is_rehearsal=False)
+        story.volume_backup(volume="a@n1")
+        story.copy_backs_up()
+
+    tell()
+    monkeypatch.setattr(outcomes, "_record_restore", lambda *_: None)
+    monkeypatch.setattr(backups, "is_current", lambda *_: True)
+    with pytest.raises(BackupLostError):
+        tell()
 
 
 def test_each_changing_request_has_a_rule_or_a_reason() -> None:

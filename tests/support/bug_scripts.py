@@ -179,7 +179,9 @@ def publish_port_on_two_addresses(cluster: CheckedCluster, user: Client) -> Step
 
 def move_while_copies_fail(cluster: CheckedCluster, user: Client) -> Steps:
     """Move a database's volumes, although no copy can reach the other node."""
-    yield from user.create_service(transfers._new_spec("ledger", "ledger-data", read_only=False))
+    yield from user.create_service(
+        transfers.new_volume_spec("ledger", "ledger-data", read_only=False)
+    )
     yield 2.0
     leader = cluster.leader()
     assert leader is not None

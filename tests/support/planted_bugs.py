@@ -305,6 +305,10 @@ BUGS = {
     "move-not-recorded": Bug(WITH_DATA, CONVERGES, recipe="transfers"),
     "cancelled-move-holds-tasks": Bug(CONVERGES, recipe="transfers"),
     "writers-return-after-copy": Bug("a copy loses no write", recipe="transfers"),
+    "parts-pause-alone": Bug("a whole backup shows one instant", recipe="stack_backups"),
+    "restore-not-reverted": Bug(
+        "a stack's restore replaces all volumes or none", recipe="stack_backups"
+    ),
     "transfers-overlap": Bug(
         "a volume or repository has one transfer at a time", recipe="transfers"
     ),

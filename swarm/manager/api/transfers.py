@@ -13,9 +13,8 @@ from swarm.manager.api.requests import READ_TIMEOUT_S, on_leader, slow_on_leader
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.store import Ids, View, is_down
-from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.transfers.turns import parts_of, waits_for
-from swarm.manager.core.validate import stack_backups, stack_restores, transfers
+from swarm.manager.core.validate import objects, stack_backups, stack_restores, transfers
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.groups import Group, group_of
@@ -58,9 +57,11 @@ class TransferMethods(BackupTargetMethods):
 
             if request.dry_run:
                 planned = build_rows()
-                self.check_dry_run(caller, _create_all(planned, caller))
+                self.check_dry_run(caller, objects.create_all(planned, caller.who))
                 return self._describe_parts(planned)
-            await self.commit(caller, request.request_id, lambda: _create_all(build_rows(), caller))
+            await self.commit(
+                caller, request.request_id, lambda: objects.create_all(build_rows(), caller.who)
+            )
         return self._describe_parts(parts_of(self.store, RequestIds(request.request_id).new()))
 
     def _describe_parts(self, rows: Sequence[api.Transfer]) -> api.CreateTransferResponse:
@@ -123,10 +124,6 @@ class TransferMethods(BackupTargetMethods):
                 for progress in by_node.get(node_id, ()):
                     if progress.transfer_id == view.transfer.id:
                         view.progress.CopyFrom(progress)
-
-
-def _create_all(rows: Sequence[api.Transfer], caller: api.Caller) -> api.Transaction:
-    return api.Transaction(who=caller.who, changes=[api.Change(create=wrap(row)) for row in rows])
 
 
 def _age_order(transfer: api.Transfer) -> tuple[int, str]:

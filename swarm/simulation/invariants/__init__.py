@@ -66,7 +66,7 @@ class Invariants:
             return cluster.machine_of(name).containers
 
         self.volumes = VolumeInvariants(mirror, disk_of)
-        self.transfers = TransferInvariants(self.volumes, disk_of)
+        self.transfers = TransferInvariants(self.volumes, cluster)
         self.roots = RootInvariants(cluster.machine_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)

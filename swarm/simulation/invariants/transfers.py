@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.transfers import describe_transfer, is_copy, is_running, used_node_ids
+from swarm.model.transfers import describe_transfer, is_copy, is_in_place, is_running, used_node_ids
 from swarm.simulation.invariants.volumes import VolumeInvariants
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import Containers
 
 
 class TransferInvariants:
     """Checks that transfers take turns, and that a move or a copy takes every write along."""
 
-    def __init__(self, volumes: VolumeInvariants, disk_of: Callable[[str], Containers]) -> None:
+    def __init__(self, volumes: VolumeInvariants, cluster: Cluster) -> None:
         self._volumes = volumes
-        self._disk_of = disk_of
+        self._cluster = cluster
         self._running: dict[str, api.Transfer] = {}
         # Maps each service that a copy has stopped to that copy, until the service changes again.
         self._copy_by_service_id: dict[str, api.Transfer] = {}
+
+    def _disk_of(self, node_id: str) -> Containers:
+        return self._cluster.machine_of(node_id).containers
 
     def on_new_cluster(self) -> None:
         self._running.clear()
@@ -33,6 +37,8 @@ class TransferInvariants:
                 self._copy_by_service_id.pop(new.service_id, None)
             elif isinstance(new, api.Task) and not (isinstance(old, api.Task) and old.node_id):
                 self._check_stopped(new)
+            elif isinstance(new, api.VolumeRecord) and (set_id := new.backup.whole_set_id):
+                self._check_whole(set_id)
             if not (isinstance(old, api.Transfer) and isinstance(new, api.Transfer)):
                 continue
             self._running.pop(new.id, None)
@@ -41,9 +47,27 @@ class TransferInvariants:
                 self._running[new.id] = new
             elif old.phase != new.phase == api.TRANSFER_PHASE_RETIRING:
                 self._check_moved(new)
+            elif new.set_id and new.kind == api.TRANSFER_KIND_RESTORE and is_running(old):
+                self._check_restored(new)
             elif is_copy(new) and is_running(old) and not new.error:
                 self._check_copied(new)
                 self._copy_by_service_id |= dict.fromkeys(new.writer_ids, new)
+
+    def _check_whole(self, set_id: str) -> None:
+        if not self._cluster.repositories.is_whole(set_id):
+            raise Violation("a whole backup shows one instant", f"set {set_id} lacks a part")
+
+    def _check_restored(self, part: api.Transfer) -> None:
+        """Check a part that has ended. Its warning may say that it couldn't be reverted."""
+        is_installed = (
+            part.id in self._cluster.machine_of(part.to_node_id).agent.steps.installed_ids
+        )
+        may_remain = part.error and (part.warning == part.error or not is_in_place(part))
+        if is_installed == bool(part.error) and not may_remain:
+            raise Violation(
+                "a stack's restore replaces all volumes or none",
+                f"the {describe_transfer(part)} ends with {part.error or 'success'}",
+            )
 
     def _check_stopped(self, task: api.Task) -> None:
         copy = self._copy_by_service_id.get(task.service_id)
@@ -61,6 +85,9 @@ class TransferInvariants:
 
     def _check_alone(self, transfer: api.Transfer) -> None:
         for other in self._running.values():
+            is_sibling = transfer.set_id and transfer.set_id == other.set_id
+            if is_sibling and {transfer.gate.stage, other.gate.stage} != {api.BACKUP_STAGE_UPLOAD}:
+                continue
             if not _uses_of(transfer).isdisjoint(_uses_of(other)):
                 raise Violation(
                     "a volume or repository has one transfer at a time",

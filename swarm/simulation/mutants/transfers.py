@@ -3,10 +3,12 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import Draft, View
-from swarm.manager.core.transfers import copies, outcomes, phases, steps, turns
+from swarm.manager.core.transfers import common_pause, copies, outcomes, phases, steps, turns
 from swarm.model import transfers
 from swarm.model.messages import copy_with
 from swarm.simulation.patching import Real, mutant, stub
@@ -59,6 +61,24 @@ def cancelled_move_holds_tasks(real: Real, transfer: api.Transfer) -> list[str]:
 def writers_return_after_copy(_real: Real, _ctx: PassContext, copy: api.Transfer) -> list[str]:
     """Plant a bug in which services write to the original again after a copy."""
     return list(copy.writer_ids)
+
+
+@mutant(common_pause.advance_gates)
+def parts_pause_alone(real: Real, ctx: PassContext, parts: Sequence[api.Transfer]) -> object:
+    """Plant a bug in which each part of a stack's backup passes its gates without the others."""
+    if min(part.gate.stage for part in parts) >= api.BACKUP_STAGE_RESUME:
+        return real(ctx, parts)
+    early = [part for part in parts if part.gate.stage < api.BACKUP_STAGE_RESUME]
+    return [real(ctx, [part]) for part in early][-1]
+
+
+@mutant(phases._fail_together)
+def restore_not_reverted(
+    _real: Real, ctx: PassContext, parts: Sequence[api.Transfer], _failed: object, error: str
+) -> None:
+    """Plant a bug that leaves some volumes replaced when a stack's restore fails."""
+    for part in parts:
+        outcomes.record_failure(ctx.draft, part, error, ctx.now_ns)
 
 
 # This planted bug takes a failed step for one that has succeeded.

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import backup_targets, objects, resolve, service, transfers
-from swarm.manager.core.volumes.records import records_named
 from swarm.model.messages import copy_with
 from swarm.model.modes import with_replicas
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
@@ -37,7 +36,7 @@ class TransferUser:
         actions += [self._back_up, self._cancel, self._drain, self._copy]
         yield from client.write("adds a target", _add_target)
         yield from client.create_service(_new_ledger(schedule="*/4 * * * * *"))
-        yield from client.create_service(_new_spec(_READER, "ledger-log", read_only=True))
+        yield from client.create_service(new_volume_spec(_READER, "ledger-log", read_only=True))
         while self._cluster.loop.now < until:
             yield rng.uniform(0.2, 1.5)
             leader = self._cluster.leader()
@@ -59,8 +58,9 @@ class TransferUser:
 
     def _restore(self, record: api.VolumeRecord) -> control.Steps:
         def build(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
-            found = [row.backup.last for row in records_named(view, record.name)]
-            return transfers.new_restore(view, request, key, found)
+            target, name = transfers.Subject(view, request.volume, request.node).find_origin("")
+            found = self._cluster.repositories.list_snapshots(target.name, name)
+            return transfers.new_restore(view, request, key, [one.backup for one in found])
 
         if not record.backup.HasField("last"):
             yield from self._back_up(record)
@@ -124,7 +124,9 @@ class TransferUser:
 
 
 def _add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
-    request = api.CreateBackupTargetRequest(name=_TARGET, location="s3:host/b", password="p" * 20)
+    request = api.CreateBackupTargetRequest(
+        name=_TARGET, location="s3:host/b", password="p" * 20, is_default=False
+    )
     return objects.create(backup_targets.new_target(view, request, ids.new()), _LEDGER)
 
 
@@ -141,12 +143,12 @@ def _end_backups(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
 
 
 def _new_ledger(schedule: str) -> api.ServiceSpec:
-    spec = _new_spec(_LEDGER, "ledger-data", "ledger-log", "", read_only=False)
+    spec = new_volume_spec(_LEDGER, "ledger-data", "ledger-log", "", read_only=False)
     spec.annotations.labels.update({BACKUP.label: _TARGET, BACKUP_SCHEDULE.label: schedule})
     return spec
 
 
-def _new_spec(name: str, *volumes: str, read_only: bool) -> api.ServiceSpec:
+def new_volume_spec(name: str, *volumes: str, read_only: bool) -> api.ServiceSpec:
     spec = specs.new_spec(name)
     # The label keeps the other clients from changing the service.
     spec.annotations.labels[ORDERS] = ""

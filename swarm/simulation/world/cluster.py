@@ -15,13 +15,14 @@ from swarm.manager.core.store import Store, View
 from swarm.manager.core.validate import cluster as bootstrap
 from swarm.simulation.scenario import Scenario, Streams
 from swarm.simulation.trace import Trace
-from swarm.simulation.world.containers import Behaviour, Containers, Volume
+from swarm.simulation.world.containers import Behaviour, Containers
 from swarm.simulation.world.disk import Disk
 from swarm.simulation.world.load import Loads
 from swarm.simulation.world.loop import EPOCH_NS, Clock, Loop
 from swarm.simulation.world.machine import ZONE, ZONES, Machine
 from swarm.simulation.world.manager_host import ManagerHost
 from swarm.simulation.world.network import Network
+from swarm.simulation.world.repositories import Repositories
 from swarm.simulation.world.roots import FIRST_ROOT
 from swarm.simulation.world.routers import Router
 from swarm.worker.runtime.port import TaskRun
@@ -60,8 +61,7 @@ class Cluster:
         self.loads = Loads(self)
         self.behaviour = Behaviour()
         self.starts: dict[str, str] = {}
-        # Maps the id of each backup in the target to its volumes.
-        self.backups: dict[str, dict[str, Volume]] = {}
+        self.repositories = Repositories()
         self.check_mutation = scenario.check_mutation
         self.timing = Timing(
             election_ticks=scenario.election_ticks,

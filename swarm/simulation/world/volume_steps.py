@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
 from swarm import api
+from swarm.model.transfers import kept_id_of
+from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.violation import Violation
 from swarm.simulation.world.containers import Volume
+from swarm.simulation.world.repositories import Snapshot
 from swarm.worker.core import effects, events
 from swarm.worker.runtime.volumes import node_volume
 
 if TYPE_CHECKING:
     from swarm.simulation.world.agent_host import AgentHost
 
-# A step yields the seconds that its next part takes.
-_Work = Generator[float, None, None]
+
+class _Gate(NamedTuple):
+    """A step waits for ContinueStep, which it is sent. After `timeout_s`, it is sent None."""
+
+    awaited: api.BackupGate
+    timeout_s: float | None = None
+
+
+# A step yields the seconds that its next part takes, or a gate.
+_Work = Generator[float | _Gate, effects.ContinueStep | None, None]
 # While faults are injected, this share of a step's parts meets a full disk or a failing target.
 _FAILURE_RATE = 0.03
 _CONNECT_ATTEMPTS = 10
@@ -35,8 +47,15 @@ class StepRunner:
         self._disk = agent.containers
         self._rng = agent.cluster.streams.of(f"steps/{agent.name}")
         self.running: dict[str, api.VolumeStep] = {}
-        # Maps a transfer's id to its staging folders. They are None once they are installed.
-        self.staged: dict[str, dict[str, Volume] | None] = {}
+        # Maps a transfer's id to its staging folders.
+        self.staged: dict[str, dict[str, Volume]] = {}
+        # Maps the id of a kept folder to the volumes that an install has replaced.
+        self.replaced: dict[str, dict[str, Volume]] = {}
+        # The ids of the transfers whose volumes are installed, and weren't reverted.
+        self.installed_ids: set[str] = set()
+        self._opener_by_gate: dict[
+            tuple[str, int], Callable[[effects.ContinueStep | None], None]
+        ] = {}
 
     def perform_effect(self, effect: effects.StepEffect) -> None:
         match effect:
@@ -44,6 +63,9 @@ class StepRunner:
                 self.running[step.id] = step
                 result = api.StepResult(step_id=step.id)
                 self._continue(step, self._carry_out(step, result), result)
+            case effects.ContinueStep(step_id, stage):
+                if opener := self._opener_by_gate.get((step_id, stage)):
+                    self._agent.call_later(0.001, opener, effect)
             case effects.CancelStep(step_id):
                 # The step goes on for a moment, and may even reach its end.
                 cancelled = api.StepResult(step_id=step_id, error="cancelled")
@@ -51,19 +73,46 @@ class StepRunner:
             case effects.KeepTransferFiles(transfer_ids):
                 self.staged = {key: self.staged[key] for key in transfer_ids if key in self.staged}
 
-    def _continue(self, step: api.VolumeStep, work: _Work, result: api.StepResult) -> None:
+    def _continue(
+        self,
+        step: api.VolumeStep,
+        work: _Work,
+        result: api.StepResult,
+        opened: effects.ContinueStep | None = None,
+    ) -> None:
         if self.running.get(step.id) is not step:
             return
         has_faults = self._cluster.loop.now < self._cluster.scenario.fault_period_s
         try:
             if has_faults and self._rng.random() < _FAILURE_RATE:
                 raise _StepFailed("no space left on device")
-            self._agent.call_later(next(work), self._continue, step, work, result)
+            awaited = work.send(opened)
         except StopIteration:
             if step.WhichOneof("action") not in ("receive", "serve_repository"):
                 self._end(result)
         except _StepFailed as error:
             self._end(api.StepResult(step_id=step.id, error=str(error)))
+        else:
+            resume = partial(self._continue, step, work, result)
+            if isinstance(awaited, _Gate):
+                self._wait_at_gate(step.id, awaited, resume)
+            else:
+                self._agent.call_later(awaited, resume)
+
+    def _wait_at_gate(
+        self, step_id: str, gate: _Gate, resume: Callable[[effects.ContinueStep | None], None]
+    ) -> None:
+        key = step_id, gate.awaited.stage
+
+        def open_gate(opened: effects.ContinueStep | None) -> None:
+            if self._opener_by_gate.get(key) is open_gate:
+                del self._opener_by_gate[key]
+                resume(opened)
+
+        self._opener_by_gate[key] = open_gate
+        if gate.timeout_s is not None:
+            self._agent.call_later(gate.timeout_s, open_gate, None)
+        self._agent.submit(events.StepWaits(step_id, gate.awaited))
 
     def _end(self, result: api.StepResult) -> None:
         if self.running.pop(result.step_id, None) is not None:
@@ -71,13 +120,19 @@ class StepRunner:
 
     def _carry_out(self, step: api.VolumeStep, result: api.StepResult) -> _Work:
         yield self._rng.uniform(0.01, 0.2)
+        repositories = self._cluster.repositories
         match step.WhichOneof("action"):
+            case "prepare_repository" if (prepare := step.prepare_repository).last_backup_id:
+                found = repositories.find(prepare.repository, prepare.last_backup_id)
+                result.is_last_missing = found is None
             case "back_up":
                 yield from self._back_up(step, result.backup)
+                result.checked = step.back_up.check
             case "download":
-                if (backup := self._cluster.backups.get(step.download.backup.id)) is None:
+                asked = step.download
+                if (found := repositories.find(asked.repository, asked.backup.id)) is None:
                     raise _StepFailed("the repository has no such backup")
-                pairs = zip(step.volumes, step.download.sources, strict=True)
+                backup, pairs = found.volume_by_name, zip(step.volumes, asked.sources, strict=True)
                 yield from self._stage(self, step, {name: backup[old] for name, old in pairs})
             case "send":
                 yield from self._send(step)
@@ -88,6 +143,8 @@ class StepRunner:
                 yield from self._stage(self, step, {name: copy})
             case "install":
                 self._install(step)
+            case "revert":
+                self._revert(step)
             case "retire":
                 for name in self._check_unused(step):
                     self._disk.volumes.pop(name, None)
@@ -105,10 +162,30 @@ class StepRunner:
         return {name: replace(volume, rows={*volume.rows}) for name, volume in found.items()}
 
     def _back_up(self, step: api.VolumeStep, backup: api.VolumeBackup) -> _Work:
-        snapshot = self._copy_volumes(step.volumes)
+        asked, loop = step.back_up, self._cluster.loop
+        has_gate, is_together = asked.HasField("gate"), True
+        if has_gate:
+            yield self._rng.uniform(0.0, 0.5)  # The first pass.
+            yield _Gate(api.BackupGate(stage=api.BACKUP_STAGE_PAUSE))
+            yield self._rng.uniform(0.01, 0.3)  # The tasks freeze.
+        snapshot = Snapshot(backup, self._copy_volumes(step.volumes), paused_at=loop.now)
+        backup.taken_at_ns = self._agent.machine.clock.unix_ns(loop.now)
+        if has_gate:
+            pause_id = str(self._cluster.new_number())
+            awaited = api.BackupGate(stage=api.BACKUP_STAGE_RESUME, pause_id=pause_id)
+            opened = yield _Gate(awaited, asked.max_pause_ns / NS_PER_SECOND)
+            # The pauser keeps the limit, even if the agent's process is stopped.
+            limit_at = snapshot.paused_at + asked.max_pause_ns / NS_PER_SECOND
+            snapshot.resumed_at = min(loop.now, limit_at)
+            is_together = opened is not None and opened.is_together and loop.now < limit_at
+            yield _Gate(api.BackupGate(stage=api.BACKUP_STAGE_UPLOAD))
         yield self._rng.uniform(0.05, 1.0)
-        backup.id = f"b{self._cluster.new_number()}."
-        self._cluster.backups[backup.id] = snapshot
+        backup.series, backup.hostname = asked.series, self._agent.name
+        backup.volumes.extend(step.volumes)
+        if asked.HasField("part"):
+            backup.part.CopyFrom(asked.part)
+            backup.part.is_together = is_together
+        self._cluster.repositories.upload(asked, snapshot)
 
     def _send(self, step: api.VolumeStep) -> _Work:
         for _ in range(_CONNECT_ATTEMPTS):
@@ -140,16 +217,30 @@ class StepRunner:
         to.staged[step.transfer_id] = {n: replace(v, rows={*v.rows}) for n, v in copies.items()}
 
     def _install(self, step: api.VolumeStep) -> None:
-        if step.transfer_id not in self.staged:
-            raise _StepFailed("the staging folders are missing")
-        if (staged := self.staged[step.transfer_id]) is None:
+        if step.transfer_id in self.installed_ids:
             return
-        for name, labels in zip(self._check_unused(step), step.install.labels, strict=True):
-            self._disk.kept += filter(None, [self._disk.volumes.get(name)])
-            description = node_volume(name, labels.labels)
-            self._disk.volumes[name] = replace(staged[name], description=description)
-        self.staged[step.transfer_id] = None
+        staged = self.staged.get(step.transfer_id)
+        if kept := self.replaced.get(step.install.kept_id):
+            pairs = zip(step.volumes, step.install.sources, strict=True)
+            staged = {name: replace(kept[old], rows={*kept[old].rows}) for name, old in pairs}
+        if staged is None:
+            raise _StepFailed("the staging folders are missing")
+        disk, names = self._disk, self._check_unused(step)
+        old = {name: disk.volumes[name] for name in names if name in disk.volumes}
+        self.replaced[kept_id_of(step.transfer_id, self._agent.name)] = old
+        disk.kept += old.values()
+        for name, labels in zip(names, step.install.labels, strict=True):
+            disk.volumes[name] = replace(staged[name], description=node_volume(name, labels.labels))
+        self.installed_ids.add(step.transfer_id)
         self._agent.submit(events.VolumesRemoved())
+
+    def _revert(self, step: api.VolumeStep) -> None:
+        if step.transfer_id in self.installed_ids:
+            self.installed_ids.remove(step.transfer_id)
+            for name in self._check_unused(step):
+                self._disk.volumes.pop(name, None)
+            self._disk.volumes |= self.replaced.pop(kept_id_of(step.transfer_id, self._agent.name))
+            self._agent.submit(events.VolumesRemoved())
 
     def _discard(self, step: api.VolumeStep) -> None:
         for name in step.volumes:

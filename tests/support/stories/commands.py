@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial, wraps
 from itertools import filterfalse
 
@@ -21,6 +22,7 @@ from swarm.model.settings import CANARY, SCHEDULE
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
+from tests.support.stories.backups import Backups
 from tests.support.stories.memory import Memory
 from tests.support.stories.world import DAY_S, MANAGER, TARGET, World
 
@@ -87,6 +89,7 @@ MOUNTS = st.sampled_from(["", "a", "b", "anonymous", "a{{.Task.Slot}}"])
 KINDS = st.sampled_from(["single", "rolls back", "pair", "canary", "global", "job"])
 FILES = st.dictionaries(NAMES, st.tuples(KINDS, MOUNTS), min_size=1)
 IMAGES = st.sampled_from([f"{DATABASE_IMAGE}:1", f"{DATABASE_IMAGE}:2", "plain", BROKEN_IMAGE])
+TARGETS = st.sampled_from([TARGET, "second"])
 FLAG = st.booleans()
 SERVICE = _service(lambda _: True)
 VOLUME = _volume(lambda _: True)
@@ -127,6 +130,8 @@ class Story(RuleBasedStateMachine):
     def begin(self, workers, file):
         self.world = World(workers)
         self.client, self.memory = self.world.client, Memory(self.world)
+        self.backups = Backups(self.world)
+        self.copy = None
         self.pause_s = _SETTLE_S
         self.cluster_backups = []
         # The text of the latest refusal, and a function that repeats its command.
@@ -136,6 +141,7 @@ class Story(RuleBasedStateMachine):
     def look_around(self, wait_s: float) -> None:
         self.world.wait_for_rest(wait_s)
         self.memory.check_and_write()
+        self.backups.check()
         self.services = {view.service.name: view for view in self.client.services.list()}
         listed = self.client.volumes.list().volumes
         self.volumes = {f"{one.name[:12]}@{one.node_id}": one for one in listed}
@@ -322,18 +328,6 @@ class Story(RuleBasedStateMachine):
     def volume_move(self, volume, to):
         self._transfer(volume, api.TRANSFER_KIND_MOVE, to_node=to)
 
-    @command("CreateTransfer", volume=VOLUME)
-    def volume_backup(self, volume):
-        self._transfer(volume, api.TRANSFER_KIND_BACKUP, origin=TARGET)
-
-    @command("CreateTransfer", volume=BACKED_UP, as_name=st.just("") | VOLUME_NAMES)
-    def volume_restore(self, volume, as_name):
-        row = self._transfer(volume, api.TRANSFER_KIND_RESTORE, origin=TARGET, as_name=as_name)
-        self.memory.allow_hiding(lambda _, sight: sight.volume in row.volumes)
-        # A row that was written during the restore would be replaced too.
-        self.world.wait(_SETTLE_S)
-        self.cancel_transfers()
-
     @precondition(lambda story: story.world.store.rows(api.Transfer))
     @command("CancelTransfer")
     def cancel_transfers(self):
@@ -347,6 +341,78 @@ class Story(RuleBasedStateMachine):
             kind=kind, volume=found.name, node=found.node_id, **more
         )
         return self.client.transfers.create(request).transfer
+
+    # Backups
+
+    @command("CreateBackupTarget", name=TARGETS, is_default=FLAG)
+    def target_add(self, name, is_default):
+        self.world.add_target(name, is_default=is_default)
+
+    @command("UpdateBackupTarget", name=TARGETS, is_default=FLAG)
+    def target_update(self, name, is_default):
+        request = api.UpdateBackupTargetRequest(reference=name, is_default=is_default)
+        self.client.backup_targets.update(request)
+
+    @command("RemoveBackupTarget", name=TARGETS)
+    def target_rm(self, name):
+        self.client.backup_targets.remove(name)
+
+    @command("PruneBackups", name=TARGETS, service=NAMES)
+    def target_prune(self, name, service):
+        request = api.PruneBackupsRequest(origin=f"{name}/{service}")
+        self.backups.allow_pruning(one.id for one in self.client.backup_targets.prune(request))
+
+    @command("CreateTransfer", volume=VOLUME)
+    def volume_backup(self, volume):
+        self._transfer(volume, api.TRANSFER_KIND_BACKUP)
+
+    @command("CreateTransfer")
+    def stack_backup(self):
+        self.client.transfers.create_set(api.CreateTransferRequest(stack=STACK))
+
+    @command("CreateTransfer", volume=BACKED_UP, as_name=st.just("") | VOLUME_NAMES)
+    def volume_restore(self, volume, as_name):
+        row = self._transfer(volume, api.TRANSFER_KIND_RESTORE, as_name=as_name)
+        self.backups.check_own(row.backup.id, has_own=bool(self.volumes[volume].backup.last.id))
+        self._await_restore([row])
+
+    @precondition(lambda story: story.world.repositories.history)
+    @command("CreateTransfer", how=st.sampled_from([{}, {"undo": True}, {"as_name": "other"}]))
+    def stack_restore(self, how):
+        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=STACK, **how)
+        self._await_restore([view.transfer for view in self.client.transfers.create_set(request)])
+
+    def _await_restore(self, rows: list[api.Transfer]) -> None:
+        self.memory.allow_hiding(lambda _, sight: any(sight.volume in row.volumes for row in rows))
+        # A row that was written during the restore would be replaced too.
+        self.world.wait(_SETTLE_S)
+        self.cancel_transfers()
+
+    @precondition(lambda story: story.world.repositories.history)
+    @command(commands_ago=st.integers(0, 5), is_rehearsal=FLAG)
+    def restore_a_copy(self, commands_ago, is_rehearsal):
+        """Restore the cluster and its volumes on a spare machine."""
+        backup, _ = self.cluster_backups[-1 - commands_ago :][0]
+        self.copy = self.world.restore_elsewhere(backup, is_rehearsal=is_rehearsal)
+        self.is_rehearsal = is_rehearsal
+        self._transfer_in_copy(api.TRANSFER_KIND_RESTORE)
+
+    @precondition(lambda story: story.copy)
+    @command()
+    def copy_backs_up(self):
+        self._transfer_in_copy(api.TRANSFER_KIND_BACKUP)
+
+    def _transfer_in_copy(self, kind) -> None:
+        copy, history = self.copy, self.world.repositories.history
+        before = len(history)
+        copy.wait(_SETTLE_S)
+        for one in copy.client.volumes.list().volumes:
+            with suppress(SwarmError):
+                asked = api.CreateTransferRequest(kind=kind, volume=one.name, node=one.node_id)
+                copy.client.transfers.create(asked)
+        copy.wait(_SETTLE_S)
+        assert not (self.is_rehearsal and history[before:]), "a rehearsal has written to a target"
+        self.backups.note_foreign(history[before:])
 
     # Nodes
 

@@ -78,7 +78,7 @@ class Memory:
         replica = (owner, task.slot or task.node_id)
         before = self._sight_by_replica.get(replica, Sight(name, set()))
         has_left = before.volume != name
-        if (missing := before.rows - _rows_in(volume)) and not (has_left and before.may_leave):
+        if (missing := before.rows - rows_in(volume)) and not (has_left and before.may_leave):
             raise DataHiddenError(
                 f"{owner.name}.{replica[1]} runs with {name[:12]} on {task.node_id}, and misses "
                 f"{sorted(missing)} of {before.volume[:12]}"
@@ -89,13 +89,13 @@ class Memory:
             return
         volume.rows.add(f"row {next(self._numbers)}")
         self._sight_by_replica[replica] = Sight(
-            name, _rows_in(volume), before.may_leave and not has_left
+            name, rows_in(volume), before.may_leave and not has_left
         )
 
     def _read_disks(self) -> Iterator[tuple[str, str]]:
         for disk in map(self._world.disk_of, self._world.machines):
             for volume in (*disk.volumes.values(), *disk.kept):
-                yield from ((volume.description.name, row) for row in _rows_in(volume))
+                yield from ((volume.description.name, row) for row in rows_in(volume))
 
     def _allow_expiry(self) -> None:
         for name, owner in self._owner_by_anonymous_volume.items():
@@ -112,7 +112,7 @@ class Memory:
 
     def read_rows(self, name: str, node_id: str) -> set[str]:
         volume = self._find_volume(name, node_id)
-        return _rows_in(volume) if volume else set()
+        return rows_in(volume) if volume else set()
 
     def allow_deletion(self, name: str, rows: set[str]) -> None:
         self._stored -= {(name, row) for row in rows}
@@ -142,6 +142,6 @@ def _owner_of(view: api.ServiceView) -> Owner:
     return Owner(view.service.name, view.service.id if is_unique else view.spec.WhichOneof("mode"))
 
 
-def _rows_in(volume: Volume) -> set[str]:
+def rows_in(volume: Volume) -> set[str]:
     """Return the user's rows, without those that the simulator adds for its own invariants."""
     return {row for row in volume.rows if row.startswith("row ")}

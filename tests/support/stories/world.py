@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections import defaultdict
 from dataclasses import fields
 from unittest.mock import patch
 
@@ -18,6 +17,7 @@ from swarm.manager.core import events, recovery
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import backup_targets, objects
+from swarm.model.messages import copy_with
 from swarm.model.stacks import anonymous_volume_labels
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
@@ -56,8 +56,14 @@ class World(Cluster):
         self.client = Client([Endpoint(MANAGER, MANAGER, is_unix=True)])
         self.client._open_channel = lambda _: self.channel
         self.wait(2)
-        target = api.CreateBackupTargetRequest(name=TARGET, location="s3:h/b", password="p" * 20)
-        self.commit(objects.create(backup_targets.new_target(self.store, target, TARGET), ""))
+        self.add_target(TARGET, is_default=False)
+
+    def add_target(self, name: str, *, is_default: bool) -> None:
+        # With one backup of each series, a wrong expiry shows at once.
+        request = api.CreateBackupTargetRequest(
+            name=name, location="s3:h/b", password="p" * 20, is_default=is_default, keep="last=1"
+        )
+        self.client.backup_targets.create(request)
 
     @property
     def store(self) -> Store:
@@ -133,6 +139,17 @@ class World(Cluster):
     def back_up(self) -> list:
         return list(self.store.snapshot(self.store.applied_index, 1, api.ConfState()).pieces())
 
+    def restore_elsewhere(self, backup: list, *, is_rehearsal: bool) -> World:
+        """Return a copy of the cluster on a spare machine, which reaches only the targets."""
+        copy = World(workers=0)
+        copy.repositories = self.repositories
+        copy._number = 1000 * self.new_number() ** 2  # The two clusters make different ids.
+        copy.skip_time(self.now)
+        copy.restore(backup)
+        cluster = copy_with(copy.store.cluster(), is_rehearsal=is_rehearsal)
+        copy.commit(objects.replace(cluster, ""))
+        return copy
+
     def restore(self, backup: list) -> None:
         """Replace the manager's state as `cluster restore` does."""
         machine, raft_id, store = self.manager_machine, self.new_raft_id(), Store.restore(backup)
@@ -151,16 +168,11 @@ class World(Cluster):
 
 
 class _Observer:
-    """Lists the backups in the target. The simulator's own invariants stay switched off."""
-
-    def __init__(self) -> None:
-        self.backups_by_repository: dict[str, dict[str, api.VolumeBackup]] = defaultdict(dict)
+    """The simulator's own invariants stay switched off."""
 
     def on_applied(self, _host, entry) -> None:
         for row in (change.row for change in entry.changes):
             assert not getattr(row, "quarantine", api.Quarantine()).ByteSize(), row.quarantine
-            if isinstance(row, api.Transfer) and row.backup.id:
-                self.backups_by_repository[row.repository].setdefault(row.backup.id, row.backup)
 
     def committed_roots(self) -> list[bytes]:
         return [FIRST_ROOT]
@@ -184,7 +196,11 @@ class _Channel:
             request.request_id = str(self._world.new_number())
         now_ns = self._world.manager_machine.manager.now_ns
         try:
-            with patch("time.time_ns", now_ns), patch("asyncio.to_thread", _call_here):
+            with (
+                patch("time.time_ns", now_ns),
+                patch.multiple("asyncio", to_thread=_call_here, gather=_gather),
+                patch.object(backup_targets, "derive_key_seed", return_value=b""),
+            ):
                 answer = _run_coroutine(getattr(self._api, method.name)(request, CallContext(ROOT)))
         except InvalidRequest as error:
             raise CallError(StatusCode[_STATUS[error.code].name], error.message) from None
@@ -217,7 +233,15 @@ class _Channel:
 
     async def list(self) -> dict[str, api.NodeVolumesResponse]:
         node_ids = filter(self._world.is_reachable, self._world.machines)
-        return {key: api.NodeVolumesResponse(volumes=self._list_disk(key)) for key in node_ids}
+        return {
+            key: api.NodeVolumesResponse(volumes=self._list_disk(key), kept=self._list_kept(key))
+            for key in node_ids
+        }
+
+    def _list_kept(self, node_id: str):
+        for key, volumes in self._world.machines[node_id].agent.steps.replaced.items():
+            if volumes:
+                yield api.KeptFolder(id=key, volumes=volumes, node_id=node_id)
 
     def _list_disk(self, node_id: str):
         disk = self._world.disk_of(node_id)
@@ -237,8 +261,14 @@ class _Channel:
                 removals.append(api.VolumeRemoval(name=name, node_id=node_id, refusal=refusal))
         return removals
 
-    async def _read_repository(self, _target, name: str):
-        return [*self._world.observer.backups_by_repository[name].values()]
+    async def _read_repository(self, target, name: str, *, create=False, forget_ids=()):
+        listed = self._world.repositories.list_snapshots(target.name, name)
+        listed[:] = [one for one in listed if one.backup.id not in forget_ids]
+        return [copy_with(one.backup) for one in listed]
+
+
+async def _gather(*coroutines):
+    return [await one for one in coroutines]
 
 
 async def _call_here(function, *arguments):

@@ -39,6 +39,8 @@ class Agenda(Controller):
         # Transfers come first, because their tasks may be stopped.
         self._dirty_transfers: dict[RowKey, None] = {}
         self._dirty: dict[RowKey, None] = {}
+        # Targets come last, because the cluster's state is backed up after the volumes.
+        self._dirty_targets: dict[RowKey, None] = {}
         self._timers = Wakeups[RowKey, int]()
 
     def start(self, view: View) -> None:
@@ -104,17 +106,18 @@ class Agenda(Controller):
             self._mark_waiting(view)  # A manager or the repository may be free now.
 
     def clock_stepped(self) -> None:
-        self._dirty |= dict.fromkeys(self._timers)
+        self._mark_items(self._timers)
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
-        has_work = self._dirty_transfers or self._dirty
+        has_work = self._dirty_transfers or self._dirty or self._dirty_targets
         return ctx.now if has_work else ctx.to_monotonic(self._timers.earliest())
 
     def run_pass(self, ctx: PassContext) -> None:
-        self._dirty |= dict.fromkeys(self._timers.pop_due(ctx.now_ns))
-        for item in list(islice(chain(self._dirty_transfers, self._dirty), _DECISIONS_PER_PASS)):
-            self._dirty_transfers.pop(item, None)
-            self._dirty.pop(item, None)
+        self._mark_items(self._timers.pop_due(ctx.now_ns))
+        queues = (self._dirty_transfers, self._dirty, self._dirty_targets)
+        for item in list(islice(chain(*queues), _DECISIONS_PER_PASS)):
+            for queue in queues:
+                queue.pop(item, None)
             if not ctx.quarantine.contains(*item):
                 with ctx.quarantine.guard(*item):
                     self._timers.set(item, _decide_on(ctx, *item))
@@ -123,8 +126,12 @@ class Agenda(Controller):
         self._mark_records(view.find(api.VolumeRecord, by_writing_service, service.name))
 
     def _mark_targets(self, view: View) -> None:
-        rows = view.rows(api.BackupTarget)
-        self._dirty |= {(api.TABLE_BACKUP_TARGET, row.id): None for row in rows}
+        self._mark_items((api.TABLE_BACKUP_TARGET, row.id) for row in view.rows(api.BackupTarget))
+
+    def _mark_items(self, items: Iterable[RowKey]) -> None:
+        for item in items:
+            is_target = item[0] == api.TABLE_BACKUP_TARGET
+            (self._dirty_targets if is_target else self._dirty)[item] = None
 
     def _mark_records(self, rows: Iterable[api.VolumeRecord]) -> None:
         self._dirty |= {(api.TABLE_VOLUME_RECORD, row.id): None for row in rows}
@@ -135,7 +142,8 @@ class Agenda(Controller):
             self._dirty[api.TABLE_NODE, node_id] = None
 
     def _mark_waiting(self, view: View) -> None:
-        self._mark_transfers(view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_WAITING))
+        for phase in (api.TRANSFER_PHASE_WAITING, api.TRANSFER_PHASE_PREPARING):
+            self._mark_transfers(view.find(api.Transfer, by_phase, phase))
 
     def _mark_transfers(self, transfers: Iterable[api.Transfer]) -> None:
         # Users wait for restores and moves, so these get a free turn before the backups do.

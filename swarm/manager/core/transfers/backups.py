@@ -22,9 +22,11 @@ from swarm.model.stacks import stack_of
 from swarm.model.transfers import STATE_REPOSITORY, has_ended, is_backup
 from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
-# A failed backup may have paused its tasks, so it isn't repeated more often than this. A backup
-# that is due also waits this long for others that it should follow or join.
+# A failed backup may have paused its tasks, so it isn't repeated more often than this. A stack's
+# backup also waits this long for a volume that is busy.
 RETRY_NS = NS_PER_HOUR
+# The state's backup waits this long for those of the volumes.
+_STATE_PATIENCE_NS = 3 * NS_PER_HOUR
 # All waiting transfers are examined whenever a turn ends. So further backups wait without a row.
 _WAITING_MAX = 10
 _DEFER_NS = 10 * NS_PER_SECOND
@@ -109,13 +111,11 @@ def start_state_backup_if_due(ctx: PassContext, target_id: str) -> int | None:
         view.replace(changed)
         return None
     due_ns = _due_at_ns(target.state_backup, policy.schedule, now_ns)
-    if due_ns is None:
-        return None
+    if due_ns is None or due_ns > now_ns:
+        return due_ns
     # The state comes after the volumes, so that its records name their newest backups.
-    if now_ns < due_ns + _DEFER_NS and not _is_clock_wrong(target.state_backup, now_ns):
-        return due_ns + _DEFER_NS
     others = (row for row in view.rows(api.Transfer) if is_backup(row) and not has_ended(row))
-    if now_ns < due_ns + RETRY_NS and next(others, None) is not None:
+    if now_ns < due_ns + _STATE_PATIENCE_NS and next(others, None) is not None:
         return now_ns + _DEFER_NS
     view.create(new_state_backup(view, ctx.ids.new(), target))
     return None
@@ -215,10 +215,7 @@ def _next_time_ns(status: api.BackupStatus, schedule: str, now_ns: int) -> int:
     A new or emptied volume waits for the next time, so that an empty database isn't backed up just
     before a user restores it.
     """
-    if _is_clock_wrong(status, now_ns):
+    since_ns = status.attempted_at_ns or status.planned_at_ns or now_ns
+    if since_ns > now_ns + _CLOCK_AHEAD_MAX_NS:
         return now_ns
-    return next_time_ns(schedule, "UTC", status.attempted_at_ns or status.planned_at_ns or now_ns)
-
-
-def _is_clock_wrong(status: api.BackupStatus, now_ns: int) -> bool:
-    return (status.attempted_at_ns or status.planned_at_ns) > now_ns + _CLOCK_AHEAD_MAX_NS
+    return next_time_ns(schedule, "UTC", since_ns)

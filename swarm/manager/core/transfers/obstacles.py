@@ -142,8 +142,6 @@ def _check_target(view: View, transfer: api.Transfer) -> Iterator[str]:
         )
     if is_backup(transfer) and is_running(transfer) and any(find_waiting_restores(view, transfer)):
         yield "It has given way to a restore, which needs the same repository."
-    if transfer.phase == api.TRANSFER_PHASE_PREPARING:
-        yield from _check_node(view, transfer.manager_node_id, "opens the repository")
 
 
 def _check_movable(view: View, transfer: api.Transfer, group: Group) -> Iterator[str]:

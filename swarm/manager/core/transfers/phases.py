@@ -14,7 +14,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import Draft, View, is_down
 from swarm.manager.core.transfers import copies, outcomes, steps
 from swarm.manager.core.transfers.common_pause import advance_gates
-from swarm.manager.core.transfers.obstacles import find_obstacle, is_irrevocable
+from swarm.manager.core.transfers.obstacles import find_obstacle
 from swarm.manager.core.transfers.turns import choose_manager, needs_preparing, parts_of, waits_for
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import find_users
@@ -26,6 +26,7 @@ from swarm.model.transfers import (
     has_ended,
     is_backup,
     is_copy,
+    is_in_place,
     kept_id_of,
 )
 from swarm.model.units import NS_PER_HOUR
@@ -70,10 +71,22 @@ def advance_set(ctx: PassContext, set_id: str) -> int | None:
         unended = [_note_damage(draft, part) for part in parts if not has_ended(part)]
         if not unended:
             return min(filter(None, [_clean_up(ctx, part) for part in parts]), default=None)
-        if is_backup(unended[0]):
+        if orphan := next((part for part in unended if _has_lost_manager(draft, part)), None):
+            draft.replace(copy_with(orphan, manager_node_id=choose_manager(draft, orphan)))
+        elif is_backup(unended[0]):
             return _advance_backups(ctx, unended)
-        _advance_together(ctx, unended)
+        else:
+            _advance_together(ctx, unended)
     return None
+
+
+def _has_lost_manager(view: View, transfer: api.Transfer) -> bool:
+    """Return True if another manager must open the repository, and one is free."""
+    if transfer.phase != api.TRANSFER_PHASE_PREPARING or not needs_preparing(transfer):
+        return False
+    is_voter = any(member.node_id == transfer.manager_node_id for member in view.voters())
+    is_lost = not is_voter or is_down(view.node(transfer.manager_node_id))
+    return is_lost and bool(choose_manager(view, transfer))
 
 
 def _advance_backups(ctx: PassContext, parts: Sequence[api.Transfer]) -> int | None:
@@ -118,24 +131,25 @@ def _fail_together(
         reason = error if is_cause else f"The {describe_transfer(failed)} has failed. {error}"
         ending = copy_with(part, cancelled=failed.cancelled)
         # The node may have replaced its data already. The tasks stay stopped until it is back.
-        if is_irrevocable(part) and len(parts) > 1:
+        if part.set_id and part.phase == api.TRANSFER_PHASE_INSTALLING:
             ctx.draft.replace(copy_with(ending, revert_reason=outcomes.as_text(reason)))
         else:
             outcomes.record_failure(ctx.draft, ending, reason, ctx.now_ns)
 
 
 def _finish_revert(ctx: PassContext, part: api.Transfer) -> None:
-    draft, node = ctx.draft, ctx.draft.node(part.node_id)
+    draft, node = ctx.draft, ctx.draft.node(part.to_node_id)
     failure = next(_failures(draft, part), "")
-    if failure or node is None or (part.cancelled and is_down(node)):
+    # Only a node that has the data itself is worth waiting for.
+    is_given_up = node is None or (is_down(node) and (part.cancelled or not is_in_place(part)))
+    if not (failure or is_given_up or steps.collect_results(draft, part) is not None):
+        return
+    error = part.revert_reason
+    if (failure or is_given_up) and is_in_place(part):
         kept_id = kept_id_of(part.id, part.node_id)
-        text = (
-            f"The volumes may have the restored data, and the kept folder {kept_id} the old data. "
-            f"{failure} {part.revert_reason}"
-        )
-        outcomes.record_failure(draft, copy_with(part, cancelled=False), text, ctx.now_ns)
-    elif steps.collect_results(draft, part) is not None:
-        outcomes.record_failure(draft, part, part.revert_reason, ctx.now_ns)
+        error = f"The old data may now be in the kept folder {kept_id}. {failure} {error}"
+        part = copy_with(part, cancelled=False, warning=outcomes.as_text(error))
+    outcomes.record_failure(draft, part, error, ctx.now_ns)
 
 
 def _note_damage(view: View, transfer: api.Transfer) -> api.Transfer:

@@ -1,5 +1,7 @@
 """Transactions that create, replace and remove a stored object of any type."""
 
+from collections.abc import Iterable
+
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
@@ -23,7 +25,11 @@ def check_name_free(view: View, row_type: type[StoreObject], name: str) -> None:
 
 
 def create(row: StoreObject, who: str) -> api.Transaction:
-    return api.Transaction(who=who, changes=[api.Change(create=wrap(row))])
+    return create_all([row], who)
+
+
+def create_all(rows: Iterable[StoreObject], who: str) -> api.Transaction:
+    return api.Transaction(who=who, changes=[api.Change(create=wrap(row)) for row in rows])
 
 
 def replace(row: StoreObject, who: str) -> api.Transaction:

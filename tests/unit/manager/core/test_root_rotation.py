@@ -157,7 +157,9 @@ def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
         world.add(api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
         world.add(api.Task(id=name, service_id=name, revision=1, slot=1, node_id=node_id))
     world.add(api.VolumeRecord(id="r", name="data", node_id="w1", created=True))
-    world.add(api.VolumeRecord(id="s", name="saved", node_id="w1", backup={"last": {}}))
+    world.add(api.BackupTarget(id="t", name="spare", node_id="w2"))
+    status = api.BackupStatus(last={}, target_name="spare")
+    world.add(api.VolumeRecord(id="s", name="saved", node_id="w1", backup=status))
     world.steal("w1")
     assert not world.cluster().former_roots
     assert world.cluster().secrets.manager_token == "new token"

@@ -234,7 +234,8 @@ def test_rejected_node_removal_offers_the_backup(cluster) -> None:
     lose(cluster, home)
     [record] = records.active_on_node(cluster.store, home)
     saved = copy_with(record)
-    saved.backup.last.SetInParent()
+    saved.backup.last.id, saved.backup.target_name = "last", "offsite"
+    cluster.propose(lambda draft: draft.create(api.BackupTarget(id="t", name="offsite")))
     cluster.request(api.Transaction(who="user", changes=[replacement_of(saved)]))
     with pytest.raises(InvalidRequest, match="run `swarmctl volume restore data` first"):
         nodes.remove(cluster.store, home, True, "user")

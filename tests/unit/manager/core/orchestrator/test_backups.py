@@ -1,0 +1,452 @@
+"""The default target, coverage, series, and the backups and restores of stacks."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.transfers import steps
+from swarm.manager.core.validate import backup_targets, objects, series, transfers
+from swarm.manager.core.validate import node as nodes
+from swarm.manager.core.validate.stack_backups import Origin, list_sets, new_stack_backup
+from swarm.manager.core.validate.stack_restores import new_stack_restore, new_stack_undo
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.coverage import judge_coverage, judge_state_coverage
+from swarm.model.messages import copy_with
+from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
+from swarm.model.transfers import gate_report_id, has_ended
+from tests.support.data_cluster import DataCluster, db
+from tests.unit.manager.core.orchestrator.test_data_placement import labelled, lose
+from tests.unit.manager.core.orchestrator.test_transfers import (
+    add_target,
+    begin,
+    list_problems,
+    row_of,
+    skip_hours,
+)
+
+
+class Blog(DataCluster):
+    """The stack "g" has g_data on node a and g_files on b. The test plays the agents' part."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.add_node("c")
+        self.set_availability("c", api.NODE_AVAILABILITY_PAUSE)
+        self.propose(lambda draft: draft.create(api.Member(id="1", raft_id=1, node_id="c")))
+        self.listed: dict[str, list[api.VolumeBackup]] = {}
+        self.deploy_blog()
+
+    def deploy_blog(self, **labels: str) -> str:
+        """Deploy the stack. The labels are those of the database."""
+        database = db("g_data:/d")
+        database.annotations.labels.update(labels)
+        return self.deploy(database, db("g_files:/d", name="g_web"))
+
+    def list_steps(self) -> list[tuple[str, api.VolumeStep]]:
+        rows = self.store.rows(api.Transfer)
+        found = (one for row in rows for one in steps.steps_of(self.store, row))
+        return [
+            (node, step)
+            for node, step in found
+            if not (steps.is_standing(step) or node in self.silent or step.id in self.results)
+        ]
+
+    @property
+    def results(self) -> dict[str, api.StepResult]:
+        return {r.step_id: r for node in self.store.nodes() for r in node.description.step_results}
+
+    def obey(self, most: int = 10_000) -> int:
+        return super(DataCluster, self).obey(most)  # DataCluster would forget the steps' results.
+
+    def answer(self, node: str, result: api.StepResult) -> None:
+        def replace_result(row: api.Node) -> None:
+            others = [r for r in row.description.step_results if r.step_id != result.step_id]
+            del row.description.step_results[:]
+            row.description.step_results.extend([*others, result])
+
+        self.change_node(node, replace_result)
+        self.obey()
+
+    def work(self, *, skip=lambda _node, _step: False, **fields) -> None:
+        """Let all steps succeed, except those to skip. `fields` are added to each result."""
+        progress = True
+        while progress:
+            progress = any(
+                self._advance(node, step, fields)
+                for node, step in self.list_steps()
+                if not skip(node, step)
+            )
+
+    def _advance(self, node: str, step: api.VolumeStep, fields) -> bool:
+        gate, key = step.back_up.gate, gate_report_id(step.id)
+        if step.back_up.HasField("gate") and gate.stage < api.BACKUP_STAGE_UPLOAD:
+            awaited = api.BackupGate(stage=gate.stage + 1, pause_id=step.id)
+            if is_news := self.results.get(key, api.StepResult()).awaited != awaited:
+                self.answer(node, api.StepResult(step_id=key, awaited=awaited))
+            return is_news
+        result = api.StepResult(step_id=step.id, **fields)
+        if step.WhichOneof("action").startswith("back_up"):
+            row = row_of(self, step.transfer_id)
+            result.backup.CopyFrom(row.backup)
+            result.backup.id, result.backup.taken_at_ns = step.id, self.now_ns
+            result.backup.hostname = node
+            result.backup.volumes.extend(step.volumes)
+            if row.set_id:
+                result.backup.part.is_together = gate.pause_id == step.id or not gate.stage
+            self.listed.setdefault(row.repository, []).append(result.backup)
+        self.answer(node, result)
+        return True
+
+    @property
+    def found(self) -> dict[Origin, list[api.VolumeBackup]]:
+        return {Origin("offsite", name): rows for name, rows in self.listed.items()}
+
+    def begin_backup(self) -> list[str]:
+        request = api.CreateTransferRequest(stack="g")
+        return self._create(new_stack_backup(self.store, request, self.ids))
+
+    def back_up(self) -> str:
+        key, *_ = self.begin_backup()
+        self.work()
+        self.pass_time(1)
+        return key
+
+    def begin_restore(self, **fields) -> list[str]:
+        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack="g", **fields)
+        return self._create(new_stack_restore(self.store, request, self.ids, self.found))
+
+    def _create(self, rows) -> list[str]:
+        self.request(objects.create_all(rows, "user"))
+        self.obey()
+        return [row.id for row in rows]
+
+    def record(self, name: str = "g_data") -> api.VolumeRecord:
+        return next(row for row in records.records_named(self.store, name) if not row.abandoned)
+
+    def coverage(self, name: str = "g_data") -> api.Coverage:
+        return judge_coverage(self.store, self.record(name), self.now_ns)
+
+    def change_target(self, **fields) -> None:
+        target = self.store.get(api.BackupTarget, "offsite")
+        changed = backup_targets.with_settings(target, api.UpdateBackupTargetRequest(**fields))
+        self.request(backup_targets.store_target(self.store, changed, "user"))
+        self.obey()
+
+
+def has_action(name: str, node: str = ""):
+    return lambda at, step: step.HasField(name) and node in ("", at)
+
+
+@pytest.fixture
+def blog() -> Blog:
+    blog = Blog()
+    add_target(blog, "s3:host/bucket", is_default=None)
+    blog.obey()
+    return blog
+
+
+def test_first_target_backs_up_the_stack_and_then_the_state(blog) -> None:
+    assert not blog.list_steps(), "it waits for the night"
+    skip_hours(blog, 24)
+    blog.work()
+    (made,) = list_sets(blog.found)
+    assert made.is_whole
+    assert blog.record().backup.whole_set_id == made.id
+    assert blog.coverage().is_recent
+    assert judge_state_coverage(blog.store, blog.now_ns).is_recent
+    assert not list_problems(blog)
+
+
+def test_state_waits_for_the_volumes(blog) -> None:
+    blog.change_target(schedule="* * * * *")
+    skip_hours(blog, 0.1)
+    assert not any(step.HasField("back_up_state") for _, step in blog.list_steps())
+
+
+def test_second_target_takes_over_only_if_asked(blog) -> None:
+    add_target(blog, "s3:host/other", "a-second", is_default=None)
+    assert blog.coverage().planned_target == "offsite"
+    second = copy_with(blog.store.get(api.BackupTarget, "a-second"), is_default=True)
+    blog.request(backup_targets.store_target(blog.store, second, "user"))
+    assert [row.name for row in blog.store.rows(api.BackupTarget) if row.is_default] == ["a-second"]
+
+
+def test_target_of_an_upgraded_cluster_is_offered_until_a_user_decides() -> None:
+    blog = Blog()
+    blog.propose(lambda draft: draft.create(api.BackupTarget(id="offsite", name="offsite")))
+    skip_hours(blog, 48)
+    assert not blog.list_steps()
+    assert "backup-target update --default offsite" in list_problems(blog)[0]
+    blog.change_target(is_default=False)
+    assert not list_problems(blog)
+
+
+def test_change_that_ends_backups_says_so_and_is_a_problem(blog) -> None:
+    blog.deploy_blog(**{BACKUP.label: "offsite"})
+    blog.change_target(is_default=False)
+    assert "g_db is no longer backed up" in blog.deploy_blog()
+    assert "no longer backed up" in blog.coverage().problem
+    blog.deploy_blog(**{BACKUP.label: "none"})
+    assert not blog.coverage().problem
+
+
+def test_service_with_the_label_none_is_left_out(blog) -> None:
+    assert "g_db is no longer backed up" in blog.deploy_blog(**{BACKUP.label: "none"})
+    skip_hours(blog, 24)
+    blog.work()
+    assert sorted(blog.listed) == ["_cluster", "g_web"]
+    assert not list_problems(blog)
+
+
+def test_hourly_volume_joins_the_stacks_backup_at_night(blog) -> None:
+    blog.deploy_blog(**{BACKUP_SCHEDULE.label: "@hourly"})
+    for _ in range(24):
+        skip_hours(blog, 1)
+        blog.work()
+    assert [one.is_whole for one in list_sets(blog.found)] == [True]
+    assert len(blog.listed["g_db"]) == 24
+
+
+def test_folder_is_named_or_backed_up(blog) -> None:
+    blog.unnamed_data["g_db"] = ["/srv/photos"]
+    photos = db("g_data:/d", "/srv/photos:/p", "/var/run/docker.sock:/s")
+    assert "/srv/photos, which isn't backed up" in blog.deploy(photos)
+    assert not blog.coverage("/srv/photos").planned_target
+    with pytest.raises(InvalidRequest, match=BACKUP_FOLDERS.label):
+        begin(blog, "backup", "/srv/photos")
+    assert not blog.deploy(labelled(photos, BACKUP_FOLDERS.label, "/srv/photos"))
+    blog.back_up()
+    assert blog.coverage("/srv/photos").is_recent
+    assert row_of(blog, blog.begin_restore()[0]).volumes == ["/srv/photos", "g_data"]
+
+
+def test_backup_cant_put_files_at_another_path(blog) -> None:
+    blog.back_up()
+    blog.listed["g_db"][0].volumes.append("/etc")
+    assert row_of(blog, blog.begin_restore()[0]).volumes == ["g_data"]
+
+
+def test_part_cant_replace_another_services_volume(blog) -> None:
+    blog.back_up()
+    blog.listed["g_db"][0].volumes[:] = ["g_files"]
+    rows = [row_of(blog, key) for key in blog.begin_restore()]
+    assert [(row.repository, row.volumes) for row in rows] == [("g_web", ["g_files"])]
+
+
+def test_backups_on_a_removed_node_are_gone() -> None:
+    blog = Blog()
+    add_target(blog, "node:c", is_default=None)
+    blog.add_node("d")
+    blog.propose(lambda draft: draft.replace(copy_with(blog.store.member(1), node_id="d")))
+    blog.back_up()
+    lose(blog, "c")
+    assert blog.coverage().last_target
+    assert not blog.coverage().is_recent
+    with pytest.raises(InvalidRequest, match="stores the backups of the target offsite"):
+        nodes.remove(blog.store, "c", True, "user")
+    blog.request(nodes.remove(blog.store, "c", True, "user", abandon_volumes=True))
+    assert not blog.coverage().last_target
+    assert "was removed" in blog.coverage().problem
+
+
+def test_damage_stays_until_a_full_check_passes(blog) -> None:
+    blog.back_up()
+    blog.begin_backup()
+    assert all(step.prepare_repository.last_backup_id for _, step in blog.list_steps())
+    blog.work(skip=has_action("back_up"), is_last_missing=True)
+    blog.work(checked=True)
+    assert "no longer had the previous backup" in blog.coverage().problem
+    blog.back_up()
+    assert blog.coverage().problem
+    blog.begin_backup()
+    blog.work(skip=has_action("back_up"))
+    assert all(step.back_up.check_all for _, step in blog.list_steps())
+    blog.work(checked=True)
+    assert not blog.coverage().problem
+
+
+def test_refused_repository_leaves_no_backup_to_show(blog) -> None:
+    blog.back_up()
+    blog.begin_backup()
+    blog.work(is_last_missing=True, error="The repository is another one.")
+    assert "It has no backup" in blog.coverage().problem
+
+
+def test_other_volumes_in_a_group_begin_a_new_series(blog) -> None:
+    blog.deploy(db("g_data:/d", "g_conf:/c"))
+    first = row_of(blog, blog.back_up()).backup.series
+    assert row_of(blog, blog.back_up()).backup.series == first
+    blog.propose(lambda draft: draft.replace(records.as_empty(blog.record())))
+    blog.propose(lambda draft: draft.replace(copy_with(blog.record(), created=True)))
+    assert row_of(blog, blog.back_up()).backup.series != first
+    with pytest.raises(InvalidRequest, match="g_data has started empty"):
+        blog.begin_restore()
+
+
+def test_only_ended_series_are_pruned(blog) -> None:
+    old = row_of(blog, blog.back_up()).backup
+    blog.begin_restore()
+    blog.work()
+    new = row_of(blog, blog.back_up()).backup
+    origin, request = (
+        (blog.store.get(api.BackupTarget, "offsite"), "g_db"),
+        api.PruneBackupsRequest(),
+    )
+    assert series.choose_pruned(blog.store, request, origin, [old, new]) == [old]
+    request.series.append(new.series)
+    with pytest.raises(InvalidRequest, match="hasn't ended"):
+        series.choose_pruned(blog.store, request, origin, [old, new])
+
+
+def test_latest_is_the_backup_that_the_record_names(blog) -> None:
+    named = row_of(blog, blog.back_up()).backup
+    forged = copy_with(named, id="forged", taken_at_ns=named.taken_at_ns + 1)
+    with pytest.raises(InvalidRequest, match="no longer in its target"):
+        begin(blog, "restore", "g_data", [forged])
+    row = row_of(blog, begin(blog, "restore", "g_data", [named, forged]))
+    assert row.backup.id == named.id
+    assert "keep their newer data: g_files" in row.warning
+
+
+def test_restored_cluster_takes_a_later_backup_of_its_series(blog) -> None:
+    blog.back_up()
+    old = [copy_with(blog.record(name)) for name in ("g_data", "g_files")]
+    later = blog.back_up()
+    for row in old:
+        row.meta.CopyFrom(blog.record(row.name).meta)
+        row.backup.incarnation = 7
+        blog.propose(lambda draft, row=row: draft.replace(row))
+    assert row_of(blog, blog.begin_restore()[0]).backup.part.set_id == later
+
+
+def test_no_part_resumes_before_all_have_paused(blog) -> None:
+    keys = blog.begin_backup()
+    blog.work(skip=lambda node, step: node == "b" and step.back_up.gate.stage > 0)
+    assert {row_of(blog, key).gate.stage for key in keys} == {api.BACKUP_STAGE_PAUSE}
+
+
+def test_part_that_hangs_holds_up_the_others_only_for_a_while(blog) -> None:
+    blog.change_target(schedule="manual")
+    whole = blog.back_up()
+    fast, slow = blog.begin_backup()
+    blog.work(skip=has_action("back_up", "b"))
+    assert not has_ended(row_of(blog, fast))
+    skip_hours(blog, 2.1)
+    blog.work(skip=has_action("back_up", "b"))
+    assert has_ended(row_of(blog, fast))
+    blog.work()
+    assert not row_of(blog, slow).error
+    assert "g_files has missed the common pause" in blog.coverage().problem
+    row = row_of(blog, blog.begin_restore()[0])
+    assert row.backup.part.set_id == whole
+    assert "is newer, but is incomplete" in row.warning
+
+
+def test_failed_part_is_retried_without_pausing_the_rest(blog) -> None:
+    lose(blog, "b")
+    skip_hours(blog, 24)
+    blog.work()
+    assert blog.coverage().is_recent
+    blog.revive("b")
+    skip_hours(blog, 1.1)
+    blog.work()
+    assert blog.coverage("g_files").is_recent
+    assert len(blog.listed["g_db"]) == 1
+
+
+def test_restore_doesnt_wait_for_other_datas_backups(blog) -> None:
+    blog.back_up()
+    blog.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    blog.deploy(*(db(f"g_{name}:/d", name=f"g_{name}") for name in ("x", "y")))
+    for name in ("g_x", "g_y"):
+        begin(blog, "backup", name)
+    key = begin(blog, "restore", "g_data", blog.listed["g_db"])
+    blog.work(skip=has_action("back_up"))
+    assert has_ended(row_of(blog, key))
+
+
+def test_stack_stops_only_after_all_downloads_and_starts_after_all_installs(blog) -> None:
+    blog.back_up()
+    blog.begin_restore()
+    blog.work(skip=has_action("download", "b"))
+    assert blog.task("g_db")
+    blog.work(skip=has_action("install", "b"))
+    assert not blog.running(blog.store.service_by_name("g_db").id)
+    blog.work()
+    assert blog.task("g_db")
+
+
+def test_failed_install_reverts_the_other_parts(blog) -> None:
+    blog.back_up()
+    keys = blog.begin_restore()
+    blog.work(skip=has_action("install", "b"))
+    blog.work(skip=has_action("revert"), error="no space left")
+    assert sorted(node for node, _ in blog.list_steps()) == ["a", "b"]
+    assert not blog.running(blog.store.service_by_name("g_db").id)
+    blog.work()
+    assert all("no space left" in row_of(blog, key).error for key in keys)
+    assert blog.record().backup.series, "the data hasn't changed"
+
+
+def test_restore_that_waits_for_a_lost_node_can_be_cancelled(blog) -> None:
+    blog.back_up()
+    first, second = blog.begin_restore()
+    blog.work(skip=has_action("install", "b"))
+    with pytest.raises(InvalidRequest, match="replacing the data now"):
+        transfers.cancel(blog.store, first, "user")
+    lose(blog, "b")
+    blog.request(transfers.cancel(blog.store, first, "user"))
+    blog.work()
+    assert blog.task("g_db")
+    assert "may now be in the kept folder" in row_of(blog, second).error
+
+
+def test_undo_brings_back_the_kept_folder_of_each_part(blog) -> None:
+    blog.back_up()
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack="g", undo=True)
+    with pytest.raises(InvalidRequest, match="No restore of stack g"):
+        new_stack_undo(blog.store, request, blog.ids, [])
+    blog.begin_restore()
+    blog.work()
+    rows = map(blog.record, ("g_data", "g_files"))
+    kept = [
+        api.KeptFolder(id=r.restored.kept_id, volumes=[r.name], node_id=r.node_id) for r in rows
+    ]
+    undone = new_stack_undo(blog.store, request, blog.ids, kept)
+    assert {(row.kept_id, row.to_node_id) for row in undone} == {(k.id, k.node_id) for k in kept}
+
+
+def test_restore_as_another_stack_leaves_shared_volumes_alone(blog) -> None:
+    blog.deploy(db("g_data:/d", "external:/e"))
+    blog.back_up()
+    rows = [row_of(blog, key) for key in blog.begin_restore(as_name="test")]
+    assert [(row.volumes, row.to_node_id) for row in rows] == [
+        (["test_data"], "a"),
+        (["test_files"], "b"),
+    ]
+    assert "external of a isn't restored" in rows[0].warning
+
+
+def test_lost_node_gets_both_offers_and_the_stack_comes_back(blog) -> None:
+    blog.back_up()
+    lose(blog, "b")
+    advice = blog.pending(blog.store.service_by_name("g_web").id)
+    assert "volume restore g_files" in advice
+    assert "stack restore g" in advice
+    blog.begin_restore()
+    blog.work()
+    assert blog.task("g_web").node_id == "a"
+
+
+def test_rehearsal_writes_to_no_target(blog) -> None:
+    blog.back_up()
+    cluster = copy_with(blog.store.cluster(), is_rehearsal=True)
+    blog.propose(lambda draft: draft.replace(cluster))
+    skip_hours(blog, 48)
+    assert not blog.list_steps()
+    for request in (blog.begin_backup, lambda: begin(blog, "backup", "g_data")):
+        with pytest.raises(InvalidRequest, match="rehearsal"):
+            request()
+    blog.begin_restore()
+    uses = {step.prepare_repository.use for _, step in blog.list_steps()}
+    assert uses == {api.REPOSITORY_USE_REHEARSAL}
