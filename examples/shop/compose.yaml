@@ -25,10 +25,6 @@ services:
       test: pg_isready --host 127.0.0.1 --username shop
       start_period: 5m
       start_interval: 500ms
-    deploy:
-      labels:
-        # The orders are backed up every night, once you have added this target.
-        swarm.backup: offsite
 
   migrate:
     <<: *app

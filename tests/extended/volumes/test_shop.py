@@ -17,8 +17,8 @@ IN_TERMINAL = "import os, pty, sys; sys.exit(bool(pty.spawn(['sh', '-ec', sys.ar
 
 def test_shop_returns_with_its_orders() -> None:
     blocks = [block.text for block in blocks_of(ROOT / "examples" / "shop" / "README.md")]
-    (back_up,) = (text for text in blocks if "volume backup" in text)
-    (restore,) = (text for text in blocks if "volume restore" in text)
+    (back_up,) = (text for text in blocks if "stack backup" in text)
+    (restore,) = (text for text in blocks if "stack restore" in text)
     assert len(restore.splitlines()) <= 3
 
     with start_lab(managers=1, workers=2) as lab:
@@ -28,7 +28,7 @@ def test_shop_returns_with_its_orders() -> None:
             print(lab.nodes[0].shell(f'echo y | {sys.executable} -c "{IN_TERMINAL}" {script}'))
 
         shop = Shop(lab)
-        assert "backup-target add" in shop.deploy()
+        shop.deploy()
         with shop.ordering():
             shop.check_orders()
         follow(back_up)
