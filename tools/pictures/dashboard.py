@@ -62,14 +62,14 @@ def deploy_shop(cluster: Cluster, scratch: Path) -> Path:
     load_shop_images(cluster, scratch)
     shop = copy_shop(scratch / "shop")
     compose = shop / "compose.yaml"
-    label = "        swarm.backup: offsite\n"
-    rule = "        swarm.drill: accept\n      placement: {constraints: [node.role==worker]}\n"
-    compose.write_text(compose.read_text().replace(label, label + rule))
+    volume = "      - data:/var/lib/postgresql/data\n"
+    rule = "    deploy: {placement: {constraints: [node.role==worker]}}\n"
+    compose.write_text(compose.read_text().replace(volume, volume + rule))
     (scratch / "password").write_text("only for these pictures")
     password = f"--password-file={scratch / 'password'}"
     cluster.do("backup-target", "add", password, "offsite", "node:manager-3")
     cluster.do("stack", "deploy", "--detach=false", "-c", str(compose), "shop")
-    cluster.do("volume", "backup", "shop_data")
+    cluster.do("cluster", "backup")
     cluster.do("service", "run", "shop_report")
     return shop
 

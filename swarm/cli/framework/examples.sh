@@ -193,7 +193,7 @@ swarmctl volume prune --force
 
 swarmctl service create --name db --constraint node.hostname!=n3 --mount src=orders,dst=/data swarm/demo
 echo "correct horse battery staple" >backup-password
-# Back up everything to node n3 every night. Store a copy of the password outside the cluster
+# Back up everything to n3 every night. Keep the password outside the cluster
 swarmctl backup-target add --password-file backup-password spare node:n3
 # Back up at 3:00 UTC instead
 swarmctl backup-target update --schedule "0 3 * * *" spare
