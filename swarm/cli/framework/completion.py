@@ -24,6 +24,10 @@ SHELLS = ("bash", "fish", "zsh")
 
 # Maps a placeholder in a command's help to a function that lists its possible values.
 _NAMES: dict[str, Callable[[Session], Iterable[str]]] = {
+    # The first match counts, and TARGET/SERVICE begins with a target.
+    "TARGET": lambda s: [
+        found.name for found in s.client.backup_targets.list(deadline_s=_TIMEOUT_S)
+    ],
     "SERVICE": lambda s: [found.name for found in _annotations(s.client.services)],
     "NODE": lambda s: [
         v.node.description.hostname for v in s.client.nodes.list(deadline_s=_TIMEOUT_S)
@@ -38,9 +42,6 @@ _NAMES: dict[str, Callable[[Session], Iterable[str]]] = {
     ],
     "VOLUME": lambda s: [
         found.name for found in s.client.volumes.list(deadline_s=_TIMEOUT_S).volumes
-    ],
-    "TARGET": lambda s: [
-        found.name for found in s.client.backup_targets.list(deadline_s=_TIMEOUT_S)
     ],
     "USER": lambda s: [found.name for found in _annotations(s.client.users)],
     "CONTEXT": lambda s: [contexts.DEFAULT, *contexts.list_names(s.environment)],

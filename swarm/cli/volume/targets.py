@@ -26,7 +26,7 @@ from swarm.client.operations.transfer_previews import advise_on_folders
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
 from swarm.model.transfers import NODE_SCHEME, name_volumes
-from swarm.model.units import human_size, truncate_id
+from swarm.model.units import human_size, join_names, truncate_id
 from swarm.model.volumes import is_folder
 
 _COLUMNS = (
@@ -194,6 +194,8 @@ def prune(
     ended = list(dict.fromkeys(one.series for one in found))
     lines = [f"This deletes these backups from {origin}:"]
     lines += [_describe_series([one for one in found if one.series == key]) for key in ended]
+    if sets := sorted({truncate_id(one.part.set_id) for one in found} - {""}):
+        lines.append(f"These backups of the stack become incomplete: {join_names(sets)}.")
     if plan:
         return print_transfer_plan(lines)
     if force:

@@ -35,7 +35,7 @@ def describe_release(client: Client, request: api.CreateTransferRequest, number:
     """Say which release ran at the backup, and how to return to it if another one runs now."""
     if not number:
         return []
-    text, known = f"Release {number} of {request.stack} ran at that time.", list[int]()
+    text, known = f"Release {number} of {request.stack} ran when the backup was taken.", list[int]()
     with suppress(NotFoundError):
         known = [view.release.number for view in client.stacks.history(request.stack)]
     if number in known[:-1] and not request.as_name:

@@ -285,9 +285,11 @@ def test_removing_a_target_prints_its_warnings(answers, manager, swarmctl):
 
 
 def test_prune_asks_and_deletes_only_what_it_listed(answers, manager, swarmctl):
-    answers["PruneBackups"] = api.PruneBackupsResponse(backups=[{"series": "old"}] * 2)
+    found = [{"series": "old"}, {"series": "old", "part": {"set_id": "abc"}}]
+    answers["PruneBackups"] = api.PruneBackupsResponse(backups=found)
     shown = swarmctl("backup-target", "prune", "offsite/db")
     assert (shown.code, "series old: 2 backups" in shown.err) == (1, True)
+    assert "become incomplete: abc." in shown.err
     assert swarmctl("backup-target", "prune", "--force", "offsite/db").code == 0
     deletions = [one.series for one in answers.requests["PruneBackups"] if not one.dry_run]
     assert deletions == [["old"]]

@@ -1,0 +1,25 @@
+"""The line about backups on the first page."""
+
+from swarm import api
+from swarm.gateways.dashboard.rows import coverage_row
+
+STATE = api.Coverage(alias="the cluster's state")
+
+
+def test_oldest_backup_counts_and_excluded_data_does_not():
+    found = [
+        api.Coverage(is_recent=True, last={"taken_at_ns": 9_000_000}),
+        api.Coverage(name="db", is_recent=True, last={"taken_at_ns": 5_000_000}),
+        api.Coverage(name="cache", is_excluded=True),
+    ]
+    row = coverage_row(found, has_target=True)
+    assert (row["oldestAt"], row["lacking"]) == (5, [])
+
+
+def test_volumes_are_named_before_the_state():
+    row = coverage_row([STATE, api.Coverage(name="db", alias="db")], has_target=True)
+    assert row["lacking"] == ["db", "the cluster's state"]
+
+
+def test_cluster_without_volumes_needs_no_target():
+    assert not coverage_row([STATE], has_target=False)["hasData"]
