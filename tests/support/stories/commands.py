@@ -24,7 +24,7 @@ from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from tests.support.stories.backups import Backups
 from tests.support.stories.memory import Memory
-from tests.support.stories.world import DAY_S, MANAGER, TARGET, World
+from tests.support.stories.world import DAY_S, MANAGER, World
 
 STACK = "app"
 # An update of two replicas ends in this time, and a silent node is down.
@@ -89,7 +89,7 @@ MOUNTS = st.sampled_from(["", "a", "b", "anonymous", "a{{.Task.Slot}}"])
 KINDS = st.sampled_from(["single", "rolls back", "pair", "canary", "global", "job"])
 FILES = st.dictionaries(NAMES, st.tuples(KINDS, MOUNTS), min_size=1)
 IMAGES = st.sampled_from([f"{DATABASE_IMAGE}:1", f"{DATABASE_IMAGE}:2", "plain", BROKEN_IMAGE])
-TARGETS = st.sampled_from([TARGET, "second"])
+TARGETS = st.sampled_from(["offsite", "second"])
 FLAG = st.booleans()
 SERVICE = _service(lambda _: True)
 VOLUME = _volume(lambda _: True)
@@ -130,6 +130,7 @@ class Story(RuleBasedStateMachine):
     def begin(self, workers, file):
         self.world = World(workers)
         self.client, self.memory = self.world.client, Memory(self.world)
+        self.world.add_target("offsite", is_default=True)
         self.backups = Backups(self.world)
         self.copy = None
         self.pause_s = _SETTLE_S

@@ -30,17 +30,16 @@ from swarm.worker.runtime.mounts import volume_names
 from tests.support.users import ROOT
 
 MANAGER = "n1"
-TARGET = "offsite"
 DAY_S = 24 * 3600
 
 
 class World(Cluster):
     """One manager and some workers. Nothing fails, and no time passes, unless a test says so."""
 
-    def __init__(self, workers: int) -> None:
+    def __init__(self, workers: int, seed: int = 0) -> None:
         # Late ticks halve the cost of an idle second.
         scenario = Scenario(
-            0,
+            seed,
             1,
             workers,
             fault_period_s=0,
@@ -56,7 +55,6 @@ class World(Cluster):
         self.client = Client([Endpoint(MANAGER, MANAGER, is_unix=True)])
         self.client._open_channel = lambda _: self.channel
         self.wait(2)
-        self.add_target(TARGET, is_default=False)
 
     def add_target(self, name: str, *, is_default: bool) -> None:
         # With one backup of each series, a wrong expiry shows at once.
@@ -141,9 +139,10 @@ class World(Cluster):
 
     def restore_elsewhere(self, backup: list, *, is_rehearsal: bool) -> World:
         """Return a copy of the cluster on a spare machine, which reaches only the targets."""
-        copy = World(workers=0)
+        # The two clusters must make different ids.
+        copy = World(workers=0, seed=self.new_number())
         copy.repositories = self.repositories
-        copy._number = 1000 * self.new_number() ** 2  # The two clusters make different ids.
+        copy._number = 10**6 * copy.scenario.seed
         copy.skip_time(self.now)
         copy.restore(backup)
         cluster = copy_with(copy.store.cluster(), is_rehearsal=is_rehearsal)
