@@ -261,7 +261,7 @@ class Process:
         self._choice = choice
         reason = _runtime_reason(config.runtime, choice)
         self._events.write_event(event="runtime", name=runtime.name, reason=reason)
-        folders = Folders(runtime, self._identity)
+        folders = Folders(runtime, self._identity, state)
         await folders.finish_installs()
         volumes = await runtime.volumes.on_disk()
         core = AgentCore(

@@ -187,7 +187,7 @@ async def test_writer_is_outside_for_another_cluster(node: Node, tmp_path: Path)
             found = await other.volumes.find_outside_writers(names)
         assert found == dict.fromkeys(names, f"{node.volume}.writer")
         with pytest.raises(StepFailed, match="not part of the cluster"):
-            await Folders(other, identity).install(
+            await Folders(other, identity, tmp_path).install(
                 api.VolumeStep(transfer_id="t1", volumes=[node.volume])
             )
         await node.runtime.kill("writer")

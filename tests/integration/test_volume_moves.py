@@ -176,7 +176,7 @@ async def test_install_is_finished_after_a_crash(
     with pytest.raises(Crash):
         await node.folders.install(api.VolumeStep(transfer_id=TRANSFER, volumes=BOTH))
     await node.folders.delete_transfers(lambda _: True)
-    await Folders(node.runtime, node.identity).finish_installs()
+    await Folders(node.runtime, node.identity, node.backups).finish_installs()
     assert await read_volumes(node, BOTH) == ["new", "new"]
     assert await node.run(BOTH, install={}) == ""
     (kept,) = await node.folders.list_kept()
@@ -195,6 +195,36 @@ async def test_failed_install_changes_no_volume(
     await node.folders.finish_installs()
     assert (await node.list_names(), await read_volumes(node, DATA)) == (DATA, ["old"])
     assert await node.folders.list_kept() == []
+
+
+@pytest.mark.parametrize("number", range(1, 4))
+async def test_revert_is_finished_after_a_crash(
+    nodes: StepNodes, number: int, monkeypatch: pytest.MonkeyPatch
+):
+    node = await nodes.add("node")
+    await node.create_volume("data", "old")
+    await stage(node, BOTH, "new")
+    assert await node.run(BOTH, revert={}) == await node.run(BOTH, install={}) == ""
+    fail_rename(monkeypatch, number, Crash())
+    with pytest.raises(Crash):
+        await node.folders.revert(api.VolumeStep(transfer_id=TRANSFER))
+    await node.folders.delete_transfers(lambda _: True)
+    await node.folders.finish_installs()
+    assert (await node.list_names(), await read_volumes(node, DATA)) == (DATA, ["old"])
+    assert (await node.run(BOTH, revert={}), await node.folders.list_kept()) == ("", [])
+
+
+async def test_revert_returns_a_kept_folder_and_loses_no_data(node: StepNode):
+    await node.create_volume("data", "old")
+    await stage(node, DATA, "new")
+    assert await node.run(DATA, install={}) == ""
+    (kept,) = await node.folders.list_kept()
+    assert await node.run(DATA, "undo", install={"kept_id": kept.id, "sources": DATA}) == ""
+    assert await node.run(DATA, "undo", revert={}) == ""
+    assert await node.folders.list_kept() == [kept]
+    await node.folders.remove_kept(kept.id)
+    assert "can't be put back" in await node.run(DATA, revert={})
+    assert await read_volumes(node, DATA) == ["new"]
 
 
 @pytest.mark.parametrize("number", range(2))

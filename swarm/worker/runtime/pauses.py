@@ -64,7 +64,7 @@ class Freezer:
 
     # This folder has an empty file for each container that may be paused.
     marks: Path
-    # Returns the names of the volumes that a task can write to.
+    # Returns the volumes' names and the folders' paths that a task can write to.
     volumes_of: Callable[[str], Collection[str]]
     # Returns the running containers that can write to one of the volumes.
     find_writers: Callable[[frozenset[str]], Awaitable[Collection[str]]]

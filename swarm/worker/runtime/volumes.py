@@ -50,8 +50,10 @@ class Volumes:
         """Return a volume's driver, options and folder. If it is missing, so is that folder."""
         return api.Volume(name=name, driver="local")
 
-    async def register(self, name: str, labels: Mapping[str, str]) -> None:
-        """Make a volume this cluster's. The caller then renames a folder to its mountpoint."""
+    async def register(
+        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
+    ) -> None:
+        """Make a volume this cluster's. The caller then puts its folder in place."""
 
     async def unregister(self, name: str) -> None:
         """Stop reporting a volume. The caller has renamed its folder, or has never filled it."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -22,7 +23,8 @@ from swarm.worker.runtime.port import ExecOptions, Runtime, RuntimeFailed, Runti
 from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import measure_volume
-from swarm.worker.volumes.restic import VOLUMES, Restic
+from swarm.worker.volumes.places import find_top
+from swarm.worker.volumes.restic import Restic, stored_path
 from swarm.worker.volumes.sandbox import DiskFull, printable
 from swarm.worker.volumes.snapshot import Snapshot, take_snapshot
 
@@ -107,31 +109,40 @@ async def download(
     step: api.DownloadStep, restic: Restic, staging: Sequence[Path], progress: ReportProgress
 ) -> None:
     """Replace each staging folder with its source in the backup. Raise StepFailed."""
-    short_id, parent = step.backup.id[:8], staging[0].parent
+    short_id = step.backup.id[:8]
     size_by_volume = (await restic.find_backup(step.backup.id)).size_by_volume
     for source in set(step.sources) - size_by_volume.keys():
         raise StepFailed(f"Backup {short_id} doesn't have {describe_volume(source)}.")
     with_holes = await restic.restores_holes()
-    sizes = [size_by_volume[source] for source in step.sources]
-    needed_bytes = sum(size.used_bytes if with_holes else size.size_bytes for size in sizes)
-    for folder in staging:
+    # Each disk has its own parent for staging folders.
+    staging_by_parent = defaultdict[Path, dict[str, Path]](dict)
+    for source, folder in zip(step.sources, staging, strict=True):
+        staging_by_parent[folder.parent][source] = folder
         await _remove(folder)
-    async with _temporary_path(parent / ".download") as private:
-        if needed_bytes > (room := room_bytes(parent)):
-            raise StepFailed(
-                f"Backup {short_id} needs {human_size(needed_bytes)}, but the node's disk has room "
-                f"for only {human_size(room)}. Free some space there, or restore to another node."
-            )
-        # The backup chooses the modes in `target`, and may have setuid programs and devices.
-        private.mkdir(mode=0o700)
-        (target := private / "target").mkdir()
-        async with _report_growth(parent, "downloading", needed_bytes, progress):
-            await restic.restore(step.backup.id, step.sources, target, with_holes=with_holes)
-        volumes = target / VOLUMES.lstrip("/")
-        for source, folder in zip(step.sources, staging, strict=True):
-            if any(path.is_symlink() or not path.is_dir() for path in (volumes, volumes / source)):
-                raise StepFailed(f"Backup {short_id} has no folder for {describe_volume(source)}.")
-            (volumes / source).rename(folder)
+    for parent, folder_by_source in staging_by_parent.items():
+        sizes = [size_by_volume[source] for source in folder_by_source]
+        needed_bytes = sum(size.used_bytes if with_holes else size.size_bytes for size in sizes)
+        async with _temporary_path(parent / ".download") as private:
+            if needed_bytes > (room := room_bytes(parent)):
+                raise StepFailed(
+                    f"Backup {short_id} needs {human_size(needed_bytes)}, but the node's disk has "
+                    f"room for only {human_size(room)} in {find_top(parent)}. Free some space "
+                    "there, or restore to another node."
+                )
+            # The backup chooses the modes in `target`, and may have setuid programs and devices.
+            private.mkdir(mode=0o700)
+            (target := private.resolve() / "target").mkdir()
+            async with _report_growth(parent, "downloading", needed_bytes, progress):
+                await restic.restore(
+                    step.backup.id, folder_by_source, target, with_holes=with_holes
+                )
+            for source, folder in folder_by_source.items():
+                path = target / stored_path(source).lstrip("/")
+                if not path.is_dir() or path.resolve() != path:
+                    raise StepFailed(
+                        f"Backup {short_id} has no folder for {describe_volume(source)}."
+                    )
+                path.rename(folder)
 
 
 @asynccontextmanager

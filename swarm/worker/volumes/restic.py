@@ -7,7 +7,8 @@ import errno
 import json
 import re
 import time
-from collections.abc import Mapping, Sequence
+import urllib.parse
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -17,6 +18,7 @@ from typing import Any, NamedTuple
 
 from swarm import api
 from swarm.model.limits import LISTED_BACKUPS_MAX, SET_PARTS_MAX
+from swarm.model.volumes import clean_path, is_folder, is_inside
 from swarm.worker.volumes import s3
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import VolumeSize
@@ -24,8 +26,8 @@ from swarm.worker.volumes.pipe import Pipes
 from swarm.worker.volumes.programs import find_program
 from swarm.worker.volumes.sandbox import Ended, OnLine, Sandbox, printable
 
-# A backup has each volume in a folder below this one.
-VOLUMES = "/volumes"
+# A backup has each volume by its name in VOLUMES, and each folder by its path in FOLDERS.
+VOLUMES, FOLDERS = "/volumes", "/folders"
 _RESTIC, _CACHE, _TARGET = "/.swarm/restic", "/.swarm/cache", "/.swarm/target"
 _SFTP_REPOSITORY = "sftp:node:/repository"
 _EXIT_INCOMPLETE = 3
@@ -36,6 +38,7 @@ _AS_PID_3 = ("sh", "-c", '"$@"; exit', "sh", _RESTIC)
 _AFTER_PID_3 = ("sh", "-c", '(:); exec "$@"', "sh", _RESTIC)
 
 _VOLUME_PATH = re.compile(rf"{VOLUMES}/([a-zA-Z0-9][a-zA-Z0-9_.-]{{0,254}})")
+_GLOB_CHARACTER = re.compile(r"[*?[\\]")
 _BACKUP_ID = re.compile("[0-9a-f]{64}")
 _SIZES = re.compile(r"(\d{1,18})/(\d{1,18})")
 _SET_ID = re.compile("[a-zA-Z0-9_.-]{1,64}")
@@ -190,9 +193,11 @@ class Restic:
                 failures.append(failure)
 
         tags = [_series_tag(backup), _time_tag(backup), *_part_tags(backup.part)]
-        tags += (f"bytes.{name}={size}/{used}" for name, (size, used) in size_by_volume.items())
+        tags += (
+            f"{_size_tag(name)}={size}/{used}" for name, (size, used) in size_by_volume.items()
+        )
         taken_at = datetime.fromtimestamp(backup.taken_at_ns / 1e9, UTC)
-        folders = {f"{VOLUMES}/{name}": folder for name, folder in folder_by_volume.items()}
+        folders = {stored_path(name): folder for name, folder in folder_by_volume.items()}
         progress("uploading", 0, total_bytes)
         # Without --force, restic would skip files by their times, which miss writes through mmap.
         ended = await self._run(
@@ -201,7 +206,7 @@ class Restic:
             sandbox=Sandbox(read_only=folders), on_output=read_status, on_error=read_failure,
             allowed=_EXIT_INCOMPLETE,
         )  # fmt: skip
-        lacking = (one["item"] for one in failures if not _has_vanished(one, folder_by_volume))
+        lacking = (one["item"] for one in failures if not _has_vanished(one, folders))
         unread = await asyncio.to_thread(next, lacking, "")
         if not ids or (ended.exit_code and (unread or not failures)):
             raise await self._discard_incomplete(ids, unread or "some files")
@@ -241,13 +246,14 @@ class Restic:
         return any(b"--sparse" in line for line in lines)
 
     async def restore(
-        self, backup_id: str, volumes: Sequence[str], target: Path, *, with_holes: bool
+        self, backup_id: str, volumes: Iterable[str], target: Path, *, with_holes: bool
     ) -> None:
-        """Write volumes of a backup to `target`/volumes. Nothing in there can be trusted."""
+        """Write volumes of a backup to their stored paths below `target`. They can't be trusted."""
+        patterns = (_GLOB_CHARACTER.sub(r"\\\g<0>", stored_path(name)) for name in volumes)
         # Without a lock, neither a dead node's lock nor read-only keys can prevent a restore.
         await self._run(
             "restore", "--no-lock", f"--target={_TARGET}", *(["--sparse"] if with_holes else []),
-            *(f"--include={VOLUMES}/{name}" for name in volumes), backup_id,
+            *(f"--include={pattern}" for pattern in patterns), backup_id,
             sandbox=Sandbox(writable={_TARGET: target}, fills=[target]),
         )  # fmt: skip
 
@@ -376,7 +382,7 @@ class Restic:
                 "lock of a restic that was killed ends after 30 minutes."
             )
         # Other lines name the files of a volume, and these names can have any words.
-        lines = [line for line in lines if f"{VOLUMES}/" not in line] or lines
+        lines = [line for line in lines if not re.search(f"({VOLUMES}|{FOLDERS})/", line)] or lines
         if reason := quote(_CERTIFICATE):
             return StepFailed(
                 f"The certificate of backup target {target} isn't valid "
@@ -399,6 +405,24 @@ class Restic:
         return StepFailed(f"restic has failed on repository {self._name}: {reason}.")
 
 
+def stored_path(name: str) -> str:
+    """Return the path that a volume or folder has in a backup."""
+    return f"{FOLDERS}{name}" if is_folder(name) else f"{VOLUMES}/{name}"
+
+
+def _parse_stored_path(path: str) -> str:
+    """Return the name of the volume or folder at a path of a backup, or "" if it is invalid."""
+    if volume := _VOLUME_PATH.fullmatch(path):
+        return volume[1]
+    name = path.removeprefix(FOLDERS)
+    is_clean = name == clean_path(name) != "/" and name.isprintable()
+    return name if name != path and is_clean and len(name) <= _TEXT_LENGTH_MAX else ""
+
+
+def _size_tag(name: str) -> str:
+    return f"bytes.{urllib.parse.quote(name)}"
+
+
 def _quote_command(argv: Sequence[str]) -> str:
     """Return restic's option for the command that reaches an SFTP server.
 
@@ -408,16 +432,17 @@ def _quote_command(argv: Sequence[str]) -> str:
     return f'"sftp.command={words}"'
 
 
-def _has_vanished(failure: Mapping[str, Any], folder_by_volume: Mapping[str, Path]) -> bool:
+def _has_vanished(failure: Mapping[str, Any], folder_by_path: Mapping[str, Path]) -> bool:
     """Return True if restic couldn't read a file only because it was deleted."""
     error: dict[str, Any] = failure.get("error") or {}
     if error:
         message = error.get("message", "")
         return error.get("Err") == errno.ENOENT or message.endswith("no such file or directory")
     # restic 0.14 gives no reason for some errors. It also garbles names that aren't UTF-8.
-    volume, _, path = failure["item"].removeprefix(f"{VOLUMES}/").partition("/")
+    path: str = failure["item"]
+    top = next((top for top in folder_by_path if is_inside(path, top)), "")
     try:
-        (folder_by_volume[volume] / path).lstat()
+        (folder_by_path[top] / path.removeprefix(top).lstrip("/")).lstat()
     except (OSError, KeyError) as reason:
         return isinstance(reason, FileNotFoundError) and "\ufffd" not in path
     return False
@@ -465,9 +490,9 @@ def _parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
     tags: list[str] = shown.get("tags") or []
     value_by_tag = {name: value for name, _, value in (tag.partition("=") for tag in tags)}
     size_by_volume: dict[str, VolumeSize] = {}
-    for path in filter(None, map(_VOLUME_PATH.fullmatch, shown.get("paths") or ())):
-        sizes = _SIZES.fullmatch(value_by_tag.get(f"bytes.{path[1]}", ""))
-        size_by_volume[path[1]] = VolumeSize(*map(int, sizes.groups() if sizes else ()))
+    for name in filter(None, map(_parse_stored_path, shown.get("paths") or ())):
+        sizes = _SIZES.fullmatch(value_by_tag.get(_size_tag(name), ""))
+        size_by_volume[name] = VolumeSize(*map(int, sizes.groups() if sizes else ()))
     series = value_by_tag.get("series", "").removesuffix(_PARTS_SUFFIX)
     try:
         backup = api.VolumeBackup(

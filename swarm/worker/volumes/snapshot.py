@@ -17,6 +17,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.model.volumes import describe_volume
 from swarm.worker.runtime.pauses import PauseFailed, Pauses
 from swarm.worker.volumes.changes import COPY, VOLUME
+from swarm.worker.volumes.folders import entry_name
 from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes
@@ -76,7 +77,9 @@ async def take_snapshot(
     gate = gate or Gate()
     await asyncio.to_thread(into.mkdir, mode=0o700)
     copies = [
-        FolderCopy(name, volume, into / "copies" / name, into / "work" / name)
+        FolderCopy(
+            name, volume, into / "copies" / entry_name(name), into / "work" / entry_name(name)
+        )
         for name, volume in folder_by_volume.items()
     ]
     for copy in copies:

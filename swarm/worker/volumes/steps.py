@@ -120,7 +120,7 @@ class Steps:
         del self._task_by_step_id[step.id]
         self._progress_by_step_id.pop(step.id, None)
         self._gate_by_step_id.pop(step.id, None)
-        if step.WhichOneof("action") in ("install", "retire", "discard"):
+        if step.WhichOneof("action") in ("install", "revert", "retire", "discard"):
             self._node.deliver(events.VolumesRemoved())
         self._node.deliver(events.StepEnded(result))
         if self._transfer_ids is not None and step.transfer_id not in self._transfer_ids:
@@ -164,6 +164,8 @@ class Steps:
                 await self._copy(step, progress)
             case "install":
                 await self.folders.install(step)
+            case "revert":
+                await self.folders.revert(step)
             case "retire":
                 await self.folders.retire(step)
             case "delete_retired":
@@ -195,14 +197,16 @@ class Steps:
         from swarm.worker.volumes.local_copy import copy_data
 
         progress("copying", 0, 0)
-        await copy_data(step, self.folders, self._node.runtime.volumes, self._node.state)
+        await copy_data(step, self.folders)
 
     async def _download(self, step: api.VolumeStep, progress: ReportProgress) -> None:
         from swarm.worker.volumes.backup import download
 
         # The install checks this too, but by then the tasks have been stopped.
         await self.folders.check_no_outside_writer(step.volumes)
-        staging = await self.folders.make_staging(step.transfer_id, step.volumes)
+        staging = await self.folders.make_staging(
+            step.transfer_id, step.volumes, step.download.labels
+        )
         work = await self.folders.make_work_folder(step.transfer_id)
         async with self._open_restic(step.download.repository, work) as restic:
             await download(step.download, restic, list(staging.values()), progress)

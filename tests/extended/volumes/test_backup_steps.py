@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import shutil
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -14,9 +15,12 @@ from swarm import api
 from swarm.security.certificates import Role
 from swarm.worker.core import effects
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
+from swarm.worker.runtime.port import LogQuery
+from tests.support.disks import mount_image, mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.task_runs import make_run
 from tests.support.volumes.nodes import StepNode, StepNodes
+from tests.support.volumes.odd_files import describe_tree
 from tests.support.waiting import until
 
 pytestmark = needs(*OCI, *TRANSFERS)
@@ -40,10 +44,19 @@ class Site:
         )
         return self.node.start(names, "backup", back_up=step)
 
-    async def start_task(self, script: str, mount: api.Mount) -> None:
-        run = make_run("task", "task", DEMO_REFERENCE, args=("sh", "-c", script), mounts=[mount])
+    async def prepare_task(self, task_id: str, script: str, mount: api.Mount) -> None:
+        run = make_run(task_id, task_id, DEMO_REFERENCE, args=("sh", "-c", script), mounts=[mount])
         await self.node.runtime.prepare(run)
+
+    async def start_task(self, script: str, mount: api.Mount) -> None:
+        await self.prepare_task("task", script, mount)
         await self.node.runtime.start("task")
+
+    async def download(self, backup: api.VolumeBackup, labels: list[api.VolumeLabels]) -> str:
+        step = api.DownloadStep(
+            repository=self.repository, backup=backup, sources=backup.volumes, labels=labels
+        )
+        return await self.node.run(backup.volumes, download=step)
 
     async def await_stage(self, stage: api.BackupStage.ValueType) -> None:
         awaited = await self.node.awaited.get()
@@ -124,3 +137,101 @@ async def test_parts_expire_only_parts_and_can_be_forgotten(site: Site):
     request.forget_ids.append(whole)
     for _ in range(2):
         assert [backup.id for backup in await read(request)] == [single, newest]
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    with mount_image(tmp_path / "disk", "ext4") as mounted:
+        (mounted / "lost+found").rmdir()
+        yield mounted
+
+
+def mount_folder(folder: Path, *, as_volume: bool) -> api.Mount:
+    if as_volume:
+        return mount_volume(volume_options={"type": "none", "o": "bind", "device": str(folder)})
+    return api.Mount(type=api.MOUNT_TYPE_BIND, source=str(folder), target="/data")
+
+
+@pytest.mark.parametrize("site", ["oci", "docker"], indirect=True)
+@pytest.mark.parametrize("as_volume", [False, True])
+@pytest.mark.parametrize("path", ["app/my [photos]=*", "."])
+async def test_data_disk_is_restored_in_place(disk: Path, site: Site, path: str, as_volume: bool):
+    (folder := disk / path).mkdir(parents=True, exist_ok=True)
+    node, mount = site.node, mount_folder(folder, as_volume=as_volume)
+    names, labels = [mount.source], [api.VolumeLabels(options=mount.volume_options)]
+    (folder / "file").write_text("backed up")
+    await site.start_task(WRITER, mount)
+    await await_write(folder / "log")
+    result = await node.wait(site.start_backup(names))
+    assert (result.error, result.backup.volumes, result.paused_ns > 0) == ("", names, True)
+    assert result.backup.size_bytes > len("backed up")
+    (folder / "file").write_text("present")
+    assert await site.download(result.backup, labels) == ""
+    assert sorted(path.name for path in folder.iterdir()) == ["file", "log"]
+    (staging,) = (await node.folders.make_staging("transfer1", names, labels)).values()
+    assert staging.is_relative_to(disk) == (folder != disk)
+    await node.runtime.remove("task")
+    (folder / "newer").touch()
+    present = describe_tree(folder)
+
+    await site.prepare_task("reader", "cat /data/file /data/newer 2>/dev/null; echo", mount)
+    assert await node.run(names, install={"labels": labels}) == ""
+    assert await node.run(names, revert={}) == ""
+    assert (describe_tree(folder), await node.folders.list_kept()) == (present, [])
+    assert await node.run(names, install={"labels": labels}) == ""
+    await node.runtime.start("reader")
+    await node.runtime.wait("reader")
+    assert [line.data async for line in node.runtime.logs("reader", LogQuery())] == [b"backed up\n"]
+    assert not (folder / "newer").exists()
+
+    (kept,) = await node.folders.list_kept()
+    assert kept.volumes == names
+    assert await node.run(names, "undo", install={"kept_id": kept.id, "sources": names}) == ""
+    assert describe_tree(folder) == present
+    kept = (await node.folders.list_kept())[-1]
+    assert await node.run(["copy"], "as", install={"kept_id": kept.id, "sources": names}) == ""
+    assert (await node.folder_of("copy") / "file").read_text() == "backed up"
+    await node.folders.delete_transfers(lambda _: True)
+    for kept in await node.folders.list_kept():
+        assert await node.folders.remove_kept(kept.id)
+    assert not [*disk.glob(".swarm*")]  # noqa: ASYNC240
+
+
+@pytest.mark.parametrize("site", ["oci", "docker"], indirect=True)
+async def test_missing_folders_and_volumes_are_created(disk: Path, site: Site):
+    node, mount = site.node, mount_folder(disk / "app/db", as_volume=True)
+    names = [str(disk / "app/photos"), "data", "plain"]
+    labels = [
+        api.VolumeLabels(),
+        api.VolumeLabels(options=mount.volume_options),
+        api.VolumeLabels(),
+    ]
+    for name in ("photos", "db"):
+        (disk / "app" / name / "inside").mkdir(parents=True)
+    await node.runtime.volumes.register("data", {}, mount.volume_options)
+    await node.create_volume("plain")
+    backup = (await node.wait(site.start_backup(names))).backup
+    for name in names[1:]:
+        await node.runtime.volumes.remove(name)
+    shutil.rmtree(disk / "app")
+
+    assert await site.download(backup, labels) == ""
+    assert await node.run(names, install={"labels": labels}) == ""
+    assert await node.run(names, revert={}) == ""
+    assert (await node.list_names(), [*(disk / "app").iterdir()]) == ([], [])
+    assert await node.run(names, install={"labels": labels}) == ""
+    assert await node.list_names() == names[1:]
+    assert (await node.folders.find_data(["data"]))["data"] == disk / "app/db"
+    assert len([*disk.glob("app/*/inside")]) == 2  # noqa: ASYNC240
+
+
+async def test_unsafe_folders_are_refused(disk: Path, site: Site):
+    async def back_up(*folders: Path) -> str:
+        return (await site.node.wait(site.start_backup([*map(str, folders)]))).error
+
+    (disk / "part").mkdir()
+    assert "has files of swarmd itself" in await back_up(Path("/"))
+    assert "overlap" in await back_up(disk, disk / "part")
+    assert "has files of swarmd itself" in await site.node.run(["/"], install={})
+    with mount_image(disk.with_name("outer"), "ext4") as outer, mount_tmpfs(outer / "in", "1m"):
+        assert "is mounted in it" in await site.node.run([str(outer)], install={})

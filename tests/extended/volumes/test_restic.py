@@ -314,10 +314,10 @@ async def test_backup_without_a_pause_needs_no_room_for_a_copy(tmp_path: Path):
         await steps.prepare()
         (tmp_path / "work/restic").rename(tmp_path / "cache")
         (tmp_path / "work").rmdir()
-        with mount_tmpfs(tmp_path / "work", "400m") as disk:
+        with mount_tmpfs(tmp_path / "work", "700m") as disk:
             (photos := disk / "photos").mkdir()
-            (photos / "file").write_bytes(os.urandom(260 * MIB))
-            with pytest.raises(StepFailed, match=r"snapshot needs 27.*MB.*max-pause=0.*database"):
+            (photos / "file").write_bytes(os.urandom(400 * MIB))
+            with pytest.raises(StepFailed, match=r"snapshot needs 4.*MB.*max-pause=0.*database"):
                 await steps.back_up({"photos": photos})
             await steps.back_up({"photos": photos}, max_pause_ns=0)
 

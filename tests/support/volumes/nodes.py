@@ -40,7 +40,7 @@ class StepNode:
             if dockerd
             else OciRuntime(self.identity, folder, layout=layout)
         )
-        self.folders = Folders(self.runtime, self.identity)
+        self.folders = Folders(self.runtime, self.identity, folder)
         self.backups = folder / "backups"
         self.images = NodeImages(layout, self.id, self.runtime, lambda: self.bundle, lambda: None)
         self.steps = Steps(
@@ -90,7 +90,7 @@ class StepNode:
 
     async def create_volume(self, name: str, text: str = "") -> Path:
         """Create a volume, and put the text into its file `file`."""
-        await self.runtime.volumes.register(name, {})
+        await self.runtime.volumes.register(name, {}, {})
         folder = await self.folder_of(name)
         folder.mkdir(exist_ok=True)
         (folder / "file").write_text(text)

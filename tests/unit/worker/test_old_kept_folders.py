@@ -18,7 +18,8 @@ async def test_replaced_folder_counts_for_a_week_and_stays(tmp_path: Path) -> No
         (tmp_path / "kept" / name / "data/rows").write_bytes(b"x" * 8192)
     runtime = AsyncMock()
     runtime.volumes.find_spare_folder.return_value = tmp_path
-    folders, size = Folders(runtime, Identity("c", "n")), tree_bytes(tmp_path / "kept/a.0.replaced")
+    folders = Folders(runtime, Identity("c", "n"), tmp_path)
+    size = tree_bytes(tmp_path / "kept/a.0.replaced")
     sizes = [await folders.measure_old_kept(day * 24 * NS_PER_HOUR) for day in (29, 30, 36, 37)]
     assert sizes == [0, size, size, 0]
     assert len(await folders.list_kept()) == 2

@@ -27,6 +27,7 @@ from swarm.model import settings
 from swarm.model.stacks import anonymous_volume_labels
 from swarm.model.transfers import find_result, gate_report_id, has_ended, is_copy
 from swarm.model.units import NS_PER_HOUR
+from swarm.model.volumes import binds_folder
 
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
 # These steps only let a peer connect. They end when they are withdrawn, so nobody waits for them.
@@ -117,9 +118,8 @@ class _Steps:
             case api.TRANSFER_PHASE_INSTALLING if transfer.revert_reason:
                 yield self._step(transfer.to_node_id, revert=api.RevertStep())
             case api.TRANSFER_PHASE_INSTALLING:
-                labels = [api.VolumeLabels(labels=self._labels_of(one)) for one in transfer.volumes]
                 install = api.InstallStep(
-                    labels=labels, kept_id=transfer.kept_id, sources=transfer.sources
+                    labels=self._labels, kept_id=transfer.kept_id, sources=transfer.sources
                 )
                 yield self._step(transfer.to_node_id, install=install)
             case api.TRANSFER_PHASE_RETIRING:
@@ -174,7 +174,10 @@ class _Steps:
             yield self._step(user_id, back_up=self._back_up(target, repository))
         else:
             download = api.DownloadStep(
-                repository=repository, backup=transfer.backup, sources=transfer.sources
+                repository=repository,
+                backup=transfer.backup,
+                sources=transfer.sources,
+                labels=self._labels,
             )
             yield self._step(user_id, download=download)
         if target.node_id:
@@ -255,11 +258,20 @@ class _Steps:
         images = {one.spec.task.container.image: one.service.registry_auth for one in replicas}
         return api.FetchImagesStep(images=images)
 
-    def _labels_of(self, name: str) -> dict[str, str]:
-        """Return the labels that the volume would get if a task created it."""
+    @property
+    def _labels(self) -> list[api.VolumeLabels]:
+        return [*map(self._labels_of, self.transfer.volumes)]
+
+    def _labels_of(self, name: str) -> api.VolumeLabels:
+        """Return the labels and options that the volume would get if a task created it."""
         for record in records.records_named(self.view, name):
             if record.service_id:
-                return anonymous_volume_labels(record.service_id, record.slot)
+                labels = anonymous_volume_labels(record.service_id, record.slot)
+                return api.VolumeLabels(labels=labels)
         node = self.view.node(self.transfer.to_node_id) or api.Node()
         mounts = (mounted_by(self.view, one, node).get(name) for one in self._group.replicas)
-        return dict(next(filter(None, mounts), api.Mount()).volume_labels)
+        mount = next(filter(None, mounts), api.Mount())
+        # Other options may have a password, and a volume that moves has none.
+        is_restore = self.transfer.kind == api.TRANSFER_KIND_RESTORE
+        options = mount.volume_options if is_restore and binds_folder(mount.volume_options) else {}
+        return api.VolumeLabels(labels=mount.volume_labels, options=options)

@@ -23,7 +23,7 @@ from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.reference import is_demo
-from swarm.model.volumes import writable_sources
+from swarm.model.volumes import clean_path, writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS, count_health_check
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
@@ -224,7 +224,10 @@ class DockerRuntime(port.Runtime):
         # Make volume names unique per node, because nodes on one machine share a Docker daemon.
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
         run = run.with_mounts(mounts)
-        self._written_volumes_by_task[run.task_id] = writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
+        self._written_volumes_by_task[run.task_id] = [
+            *writable_sources(mounts, api.MOUNT_TYPE_VOLUME),
+            *writable_sources(mounts, api.MOUNT_TYPE_BIND),
+        ]
         async with AsyncExitStack() as locked:
             # Docker fails if it fills an empty volume for two containers at once (moby#43068).
             for name in sorted(set(volume_names(mounts))):
@@ -254,7 +257,8 @@ class DockerRuntime(port.Runtime):
         mounts += await asyncio.to_thread(list_read_only_submounts, mounts)
         config = container_config(run.with_mounts(mounts), self._identity, files, image)
         # Docker's own list of mounts doesn't name the volumes of subpaths.
-        config["Labels"][VOLUMES_LABEL] = " ".join(self._written_volumes_by_task[run.task_id])
+        written = writable_sources(run.container.mounts, api.MOUNT_TYPE_VOLUME)
+        config["Labels"][VOLUMES_LABEL] = " ".join(written)
         if pids_limit := default_pids_limit():
             config["HostConfig"].setdefault("PidsLimit", pids_limit)
         return config
@@ -470,8 +474,8 @@ class DockerRuntime(port.Runtime):
                     raise
                 task = state.parse_container(shown)
                 self._container_ids[task.task_id] = container.id
-                volumes = task.labels.get(VOLUMES_LABEL, "").split()
-                self._written_volumes_by_task[task.task_id] = volumes
+                written = _list_written(task.labels, shown.get("Mounts"))
+                self._written_volumes_by_task[task.task_id] = written
                 found.append(task)
             await self._pauses.resume_forgotten()
         return found
@@ -482,7 +486,7 @@ class DockerRuntime(port.Runtime):
                 container.id
                 for container in await self._list_containers([VOLUMES_LABEL])
                 if container["State"] in state.RUNNING
-                and volumes.intersection(container["Labels"][VOLUMES_LABEL].split())
+                and volumes.intersection(_list_written(container["Labels"], container["Mounts"]))
             ]
 
     def _socket_path(self) -> str:
@@ -669,6 +673,12 @@ class DockerRuntime(port.Runtime):
             *labels,
         ]
         return await self._docker.containers.list(all=True, filters=json.dumps({"label": wanted}))
+
+
+def _list_written(labels: Mapping[str, str], mounts: Sequence[Any] | None) -> list[str]:
+    """Return the volumes and the node's folders that a container can write to."""
+    binds = (one for one in mounts or () if one["Type"] == "bind" and one.get("RW"))
+    return [*labels.get(VOLUMES_LABEL, "").split(), *(clean_path(one["Source"]) for one in binds)]
 
 
 def engine_url(host: str) -> str:

@@ -133,8 +133,11 @@ class DockerVolumes(Volumes):
         folder = await self._find_root() / "volumes" / name / "_data"
         return api.Volume(name=name, driver="local", mountpoint=str(folder))
 
-    async def register(self, name: str, labels: Mapping[str, str]) -> None:
-        config = {"Name": name, "Labels": {**labels, CLUSTER_LABEL: self._cluster_id}}
+    async def register(
+        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
+    ) -> None:
+        labels = {**labels, CLUSTER_LABEL: self._cluster_id}
+        config = {"Name": name, "Labels": labels, "DriverOpts": dict(options)}
         async with engine_errors(f"create volume {name}"):
             await self._docker.volumes.create(config)  # pyright: ignore[reportUnknownMemberType]
             self._adopted.mkdir(parents=True, exist_ok=True)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.model.volumes import clean_path
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.measured import is_unified
 from swarm.worker.runtime.mounts import find_host_mount
@@ -193,6 +194,15 @@ def read_file_system(directory: Path) -> dict[str, Any]:
         for bind in _binds_in(config)
     ]
     return {"root": config["root"]["path"], "read_only": config["root"]["readonly"], "binds": binds}
+
+
+def list_written_paths(directory: Path) -> list[str]:
+    """Return the node's paths that a bundle binds for writing. An unfinished bundle has none."""
+    try:
+        binds = _binds_in(json.loads((directory / "config.json").read_text()))
+    except (OSError, ValueError):
+        return []
+    return [clean_path(bind["source"]) for bind in binds if "ro" not in bind["options"]]
 
 
 def _binds_in(config: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -335,7 +335,11 @@ class OciRuntime(MonitoredRuntime):
         return users
 
     def _written_volumes(self, task_id: str) -> Sequence[str]:
-        return (self.task_dir(task_id).read_run() or {}).get("written_volumes", ())
+        task = self.task_dir(task_id)
+        return [
+            *(task.read_run() or {}).get("written_volumes", ()),
+            *bundle.list_written_paths(task.path),
+        ]
 
     async def _find_writers(self, volumes: frozenset[str]) -> list[str]:
         def is_writer(task: TaskDir) -> bool:

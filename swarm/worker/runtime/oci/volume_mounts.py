@@ -20,6 +20,7 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from swarm import api
+from swarm.model.volumes import binds_folder
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.mounts import read_host_mounts
@@ -38,6 +39,8 @@ _MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
 _COPYING = ".swarm-copying"
 # This file is beside the mount point of a subpath, and names its volume and the subpath.
 _ORIGIN = "origin.json"
+# This file is beside the mount point of a volume that binds a folder, and has its options.
+_BIND = "bind.json"
 _THREADS_MAX = 32
 # Maps each word of `o` that is a flag of mount(2) to its bit. Other words go to the file system.
 _FLAG_BY_WORD = {
@@ -91,6 +94,8 @@ class VolumeMounts:
                     unmount(target)  # Running containers keep their own copy of a stale mount.
                     target.mkdir(exist_ok=True)
                     _mount_device(options, target)
+                if binds_folder(options):
+                    (folder / _BIND).write_text(json.dumps(options))
                 _fill_if_empty(target, content)
             except (OSError, ValueError, RecursionError) as error:
                 # The message leaves out `o`, which can contain a password.
@@ -122,16 +127,25 @@ class VolumeMounts:
                 _fill_if_empty(target, content)
         return target
 
-    def rebind_subpaths(self, roots: Collection[Path]) -> None:
-        """Mount the subpaths of these volumes again, because their folders have been replaced.
+    def rebind(self, folders: Collection[Path]) -> None:
+        """Mount these folders and their subpaths again, because they have been replaced.
 
         If a subpath is missing now, its task can't start.
         """
+        roots = set(folders)
+        for record in list(self._directory.glob(f"*/{_BIND}")):
+            target = record.with_name("data")
+            with self._lock_of(record.parent), suppress(OSError, ValueError):
+                options = json.loads(record.read_text())
+                if Path(options["device"]).resolve() in folders:
+                    roots.add(target.resolve())
+                    unmount(target)
+                    _mount_device(options, target)
         for origin in list(self._directory.glob(f"*/{_ORIGIN}")):
             target = origin.with_name("data")
             with self._lock_of(origin.parent), suppress(OSError, ValueError, RecursionError):
                 root, subpath = json.loads(origin.read_text())
-                if Path(root) in roots:
+                if Path(root).resolve() in roots:
                     unmount(target)
                     _remove_mount_point(target)
                     _bind_subpath(Path(root), subpath, target)
@@ -151,7 +165,8 @@ class VolumeMounts:
                 with self._lock, suppress(OSError):  # Only empty folders can be removed.
                     user.parent.rmdir()
                     _remove_mount_point(folder / "data")
-                    (folder / _ORIGIN).unlink(missing_ok=True)
+                    for name in (_ORIGIN, _BIND):
+                        (folder / name).unlink(missing_ok=True)
                     folder.rmdir()
                     self._directory.rmdir()
 

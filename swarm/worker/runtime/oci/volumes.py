@@ -199,16 +199,23 @@ class OciVolumes(Volumes):
         options = record.get("options", {})
         return api.Volume(name=name, driver="local", mountpoint=str(folder), options=options)
 
-    async def register(self, name: str, labels: Mapping[str, str]) -> None:
+    async def register(
+        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
+    ) -> None:
         def write_record() -> None:
             make_folder(self.directory)
             with self._claiming:
                 record = self._claim_volume(api.Mount(source=name, volume_labels=labels))
+                record |= {"options": dict(options)} if options else {}
                 write_durably(self._record_path(name), json.dumps(record).encode())
+                if options:
+                    make_folder(self.directory / name)
 
         await asyncio.to_thread(write_record)
 
     async def unregister(self, name: str) -> None:
+        with suppress(OSError):
+            (self.directory / name).rmdir()  # A volume with options has an empty folder.
         self._record_path(name).unlink(missing_ok=True)
 
     def _in_use(self) -> dict[str, list[str]]:

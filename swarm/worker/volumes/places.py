@@ -1,0 +1,90 @@
+"""Checks the folders of a node that a transfer reads or replaces. All functions block."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from itertools import combinations
+from pathlib import Path
+
+from swarm import api
+from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.mounts import local_folders, read_host_mounts
+from swarm.worker.volumes.outcome import StepFailed
+
+# The name of a data disk's spare folder begins with this.
+SPARE_PREFIX = ".swarm-spare-"
+
+
+def resolve_folder(
+    path: str, volumes: Iterable[api.Volume], private: Iterable[Path], *, exists: bool
+) -> Path:
+    """Follow the links in a path as a bind mount does. Raise StepFailed if it isn't user data."""
+    folder = Path(os.path.realpath(path))
+    if not local_folders([str(folder if exists else _find_existing(folder))]):
+        raise StepFailed(f"{path} is not a folder on the node's own disk.")
+    for volume in (one for one in volumes if one.mountpoint):
+        top = Path(volume.mountpoint)
+        if Path(path).is_relative_to(top) or _overlap(folder, top):
+            _check_part(path, folder, volume)
+            return folder
+    if any(_overlap(folder, one) for one in private):
+        raise StepFailed(f"{path} has files of swarmd itself. Name a folder with only your data.")
+    return folder
+
+
+def check_separate(folder_by_name: Mapping[str, Path]) -> None:
+    """Raise StepFailed if one folder has another one's files, so that not both can be replaced."""
+    for (name, folder), (other_name, other) in combinations(folder_by_name.items(), 2):
+        if _overlap(folder.resolve(), other):
+            raise StepFailed(
+                f"The files of {describe_volume(name)} and {describe_volume(other_name)} overlap. "
+                "Name only the outer folder in swarm.backup.folders, or restore with --as."
+            )
+
+
+def check_no_mount_inside(name: str, folder: Path) -> None:
+    """Raise StepFailed if another disk's files would be set aside with the folder."""
+    for point in read_host_mounts():
+        if folder in point.parents:
+            raise StepFailed(
+                f"Can't replace {describe_volume(name)}, because {point} is mounted in it. Unmount "
+                "that, or restore with --as."
+            )
+
+
+def find_top(path: Path) -> Path:
+    """Return the highest folder within which a path can be renamed. The path may be missing."""
+    top, mounts = _find_existing(path.resolve()), read_host_mounts()
+    # A subvolume of btrfs has its own device number.
+    while top not in (*mounts, top.parent) and top.parent.stat().st_dev == top.stat().st_dev:
+        top = top.parent
+    return top
+
+
+def is_top(folder: Path) -> bool:
+    return find_top(folder) == folder
+
+
+def _find_existing(path: Path) -> Path:
+    return next(filter(os.path.lexists, (path, *path.parents)))
+
+
+def _check_part(path: str, folder: Path, volume: api.Volume) -> None:
+    """Raise StepFailed unless `folder` is a part of the volume, and no container uses that."""
+    name = describe_volume(volume.name)
+    # A task may have put a link into its volume that leads to any folder of the node.
+    if Path(volume.mountpoint).resolve() not in folder.parents:
+        raise StepFailed(
+            f"{path} has files of {name}, or leads out of it. Copy that volume by its name."
+        )
+    # The managers don't know that this folder is in a volume, so they stop none of its tasks.
+    if volume.in_use:
+        raise StepFailed(
+            f"{path} is a part of {name}, which is in use. Scale its services to 0 first."
+        )
+
+
+def _overlap(folder: Path, other: Path) -> bool:
+    other = other.resolve()
+    return folder.is_relative_to(other) or other.is_relative_to(folder)
