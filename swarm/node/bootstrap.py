@@ -17,6 +17,7 @@ from swarm import api
 from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.routes import read_routes
 from swarm.manager.api.join import renew_certificate
+from swarm.manager.api.roots import create_next_root
 from swarm.manager.core import recovery
 from swarm.manager.core.recovery import NewCluster, NothingToRecover
 from swarm.manager.core.store import RandomIds, Store
@@ -29,6 +30,7 @@ from swarm.model.message_limits import clamp_message
 from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig
 from swarm.node.joining import bundle_of
+from swarm.node.restoring import Source
 from swarm.node.state import StateFolder, StoredState
 from swarm.security import certificates
 from swarm.security.key_lock import generate_unlock_key
@@ -94,24 +96,28 @@ def restore_cluster(
     folder: StateFolder,
     addresses: Addresses,
     request: api.RestoreSettings,
-    store: Store,
-    position: api.SnapshotHeader,
+    source: Source,
 ) -> tuple[StoredState, NodeBundle]:
     """Restore a backup as a cluster with the same id, with this node as its only manager.
 
-    `position` is the log position at which the backup was taken. Raise NothingToRecover if the
-    backup contains no cluster, and SecurityError if its keys are invalid.
+    Raise NothingToRecover if the backup contains no cluster, SecurityError if its keys are invalid,
+    and NodeError if its images can't be stored.
     """
+    store, position = source.backup.store, source.backup.header
     old = store.cluster()
     if old is None:
         raise NothingToRecover("it contains no cluster")
+    source.install_files(folder)
     _create_lock(folder, old.secrets.unlock_key)
     keys = certificates.create_request()
     node_id = certificates.key_id_of_request(keys.csr_pem)
     raft_id = new_raft_id()
     member = member_of(node_id, raft_id, addresses)
+    root = create_next_root(old) if request.is_rehearsal else None
+    restore = recovery.Restore(source.backup_id, source.target, root)
     _create_log(
-        folder, _recover_store(store, position.index, position.term, member, addresses, config)
+        folder,
+        _recover_store(store, position.index, position.term, member, addresses, config, restore),
     )
     bundle = _first_bundle(folder, store, keys)
     return _first_state(config, addresses, request, bundle, raft_id), bundle
@@ -153,6 +159,7 @@ def _recover_store(
     member: api.Member,
     addresses: Addresses,
     config: NodeConfig,
+    restore: recovery.Restore | None = None,
 ) -> NewCluster:
     """Build a new cluster's first snapshot from an existing store.
 
@@ -168,7 +175,7 @@ def _recover_store(
         now_ns,
     )
     return recovery.new_cluster(
-        store, index=index, term=term, member=member, node=node, now_ns=now_ns
+        store, index=index, term=term, member=member, node=node, now_ns=now_ns, restore=restore
     )
 
 

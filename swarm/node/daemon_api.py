@@ -3,11 +3,10 @@
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Generator, Sequence
+from collections.abc import AsyncIterator, Generator
 from contextlib import aclosing, contextmanager, suppress
 from functools import partial
-from tempfile import TemporaryFile
-from typing import IO, Any
+from typing import Any
 
 import grpc.aio
 
@@ -23,9 +22,10 @@ from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
-from swarm.manager.storage.backup import BackupError, BackupReader
+from swarm.manager.storage.backup import BackupError
 from swarm.model.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
 from swarm.model.rejections import NOT_IN_A_SWARM, ON_A_WORKER
+from swarm.node import restoring
 from swarm.node.agent_control import call_agent, stream_from_agent
 from swarm.node.errors import DISK_ERRORS, AddressError, NodeError
 from swarm.node.identity import LOCKED
@@ -35,7 +35,8 @@ from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
 
-_ARCHIVE_CHUNK_BYTES = 1 << 20
+# The volumes can't be restored without the agent. This limit applies only if it hangs.
+_RESTORED_AGENT_START_S = 300.0
 
 
 class DaemonApi(DaemonServicer):
@@ -85,46 +86,36 @@ class DaemonApi(DaemonServicer):
     async def Restore(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.RestoreRequest], context: Context
     ) -> api.RestoreResponse:
-        node = self._node
+        node, folder = self._node, self._node.identity.folder
         settings = (await anext(aiter(request_iterator))).settings
-        with _as_request_errors(), TemporaryFile(dir=node.identity.config.state_dir) as archive:
-            node.identity.refuse_if_exists()
-            opener = BackupReader(settings.passphrase, archive)
-            async for request in request_iterator:
-                await asyncio.to_thread(opener.feed, request.data)
-            backup = opener.finish()
-            await node.restore(settings, backup.store, backup.header)
-            cluster = await self._read_cluster()
-            await self._register_former_images(context)
-            images = await self._load_images(archive, context) if archive.tell() else ()
-        store = self._manager.store
-        return api.RestoreResponse(
-            node_id=node.identity.state.node_id,
-            cluster_id=cluster.id,
-            join_address=self._join_address(),
-            services=len(store.services()),
-            nodes=len(store.nodes()),
-            store_version=backup.header.store_version,
-            images=len(images),
-        )
+        earlier_id = self._find_earlier_restore(settings)
+        chunks = (request.data async for request in request_iterator)
+        with _as_request_errors():
+            if earlier_id and await restoring.is_same_backup(settings, chunks, earlier_id):
+                answer = api.RestoreResponse(was_restored=True)
+            else:
+                node.identity.refuse_if_exists()
+                async with restoring.open_source(settings, chunks, folder) as source:
+                    await node.restore(settings, source)
+                version = source.backup.header.store_version
+                answer = api.RestoreResponse(store_version=version, backup=source.stored)
+        await node.wait_for_agent(_RESTORED_AGENT_START_S)
+        cluster, store = await self._read_cluster(), self._manager.store
+        await self._register_former_images(context)
+        held = set(Layout(folder.images).pinned_digests())
+        answer.node_id, answer.cluster_id = node.identity.state.node_id, cluster.id
+        answer.join_address = self._join_address()
+        answer.services, answer.nodes = len(store.services()), len(store.nodes())
+        answer.images = sum(row.id in held for row in store.images())
+        missing = (row for row in store.images() if row.id not in held)
+        answer.missing_images.extend([*row.names, row.id][0] for row in missing)
+        return answer
 
-    async def _load_images(self, archive: IO[bytes], context: Context) -> Sequence[api.Image]:
-        async def read_requests() -> AsyncIterator[api.LoadImageRequest]:
-            yield api.LoadImageRequest(size_bytes=archive.tell())
-            archive.seek(0)
-            while data := await asyncio.to_thread(archive.read, _ARCHIVE_CHUNK_BYTES):
-                yield api.LoadImageRequest(data=data)
-
-        assert self._node.manager_server is not None
-        try:
-            loaded = await ControlOnSocket(self._node).LoadImage(read_requests(), context)
-        except (Unavailable, grpc.aio.AioRpcError) as error:
-            why = error if isinstance(error, Unavailable) else error.details()
-            raise FailedPrecondition(
-                f"The cluster is restored, but its images aren't: {why}. To start over, run "
-                "`swarmctl leave --force`."
-            ) from None
-        return loaded.images
+    def _find_earlier_restore(self, settings: api.RestoreSettings) -> str:
+        """Return the id of the backup that was restored here in the same way, or ""."""
+        cluster = self._manager.store.cluster() if self._node.manager_server else None
+        is_same_way = cluster is not None and cluster.is_rehearsal == settings.is_rehearsal
+        return cluster.restored_from if cluster is not None and is_same_way else ""
 
     async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]
         with _as_request_errors():

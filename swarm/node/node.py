@@ -16,8 +16,8 @@ from typing import Any
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background, cancel_and_wait
+from swarm.host.trees import remove_tree
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.store import Store
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
 from swarm.model.networks import agent_port
@@ -30,6 +30,7 @@ from swarm.node.joining import addresses_of, join_cluster, renew_certificate
 from swarm.node.listeners import check_listen_host, check_ports_free
 from swarm.node.manager_lifecycle import ManagerLifecycle, ManagerState
 from swarm.node.manager_server import ManagerServer
+from swarm.node.restoring import Source
 from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import Request, create_request, is_valid, renewal_time
 from swarm.security.errors import SecurityError
@@ -96,16 +97,12 @@ class Node:
             create = partial(bootstrap.create_cluster, request=request)
             await self._run_shielded(self._bootstrap_cluster(request, create))
 
-    async def restore(
-        self, settings: api.RestoreSettings, store: Store, position: api.SnapshotHeader
-    ) -> None:
+    async def restore(self, settings: api.RestoreSettings, source: Source) -> None:
         """Create a cluster from a backup, with this node as its first manager.
 
         Failures raise NodeError, AddressError, ListenError or NothingToRecover.
         """
-        create = partial(
-            bootstrap.restore_cluster, request=settings, store=store, position=position
-        )
+        create = partial(bootstrap.restore_cluster, request=settings, source=source)
         await self._run_shielded(self._bootstrap_cluster(settings, create))
 
     async def join(self, request: api.JoinRequest) -> None:
@@ -225,7 +222,7 @@ class Node:
                 raise
         if identity.is_manager:
             await self._wait_until_manager()
-        await self._wait_for_agent()
+        await self.wait_for_agent(_JOIN_TIMEOUT_S)
 
     def _addresses_to_join_with(self, request: api.JoinRequest) -> tuple[Addresses, str]:
         """Return this node's addresses for joining, and the advertise address to save.
@@ -263,13 +260,13 @@ class Node:
                 "See `swarmctl info`."
             ) from None
 
-    async def _wait_for_agent(self) -> None:
-        """Wait for the agent to connect, so that a service created after `join` can use this node.
+    async def wait_for_agent(self, timeout_s: float) -> None:
+        """Wait for the agent to connect, so that the user's next command can use this node.
 
-        If the agent fails or is late, `join` still succeeds. `swarmctl info` shows the problem.
+        If the agent fails or is late, this still succeeds. `swarmctl info` shows the problem.
         """
         with suppress(TimeoutError):
-            async with asyncio.timeout(_JOIN_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 await self._agent_connected_or_failed.wait()
 
     async def _unlock_keys(self, unlock_key: str) -> None:
@@ -352,6 +349,7 @@ class Node:
 
         Failures raise StateError, SecurityError, ListenError or a disk error.
         """
+        await asyncio.to_thread(remove_tree, self.identity.folder.downloads)
         if not self.identity.exists:
             log.info("This node is not part of a swarm. Use `swarmctl init` or `swarmctl join`.")
             return

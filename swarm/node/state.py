@@ -47,6 +47,8 @@ class StateFolder:
         # The repositories of a "node:" backup target are in this folder.
         self.backups = self.worker / "backups"
         self.images = self.worker / "images"
+        # `cluster restore` unpacks a backup here.
+        self.downloads = folder / "downloads"
         self.lock = KeyLock(folder)
         self._path = folder / "node.json"
         # Like the volumes, this file is kept when the node leaves its cluster.
@@ -125,6 +127,9 @@ class StateFolder:
         with suppress(FileNotFoundError):
             self._path.rename(self._forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)
+        # `cluster restore` links to a target's folder, and the next cluster must not write there.
+        for link in filter(Path.is_symlink, self.backups.glob("*")):
+            link.unlink()
         # Other files go first, because the images' index needs room on the disk.
         _remove_except([self.volumes, self.backups, self.images], self.worker)
         try:

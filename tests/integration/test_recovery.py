@@ -172,7 +172,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     daemons.all.append(restored)
     restored.start()
     wrong = passphrase_file(daemons.folder, PASSPHRASE + "!")
-    assert "passphrase is wrong" in swarmctl(
+    assert "password is wrong" in swarmctl(
         restored, "cluster", "restore", "--passphrase-file", wrong, str(backup), fails=True
     )
     damaged = daemons.folder / "damaged"
@@ -196,9 +196,9 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
 
     assert "1 services" in said
     assert "(anna)" in said
-    assert "already part of a swarm" in swarmctl(
-        restored, "cluster", "restore", "--passphrase-file", secret, str(backup), fails=True
-    )
+    again = ("cluster", "restore", "--password-file", secret, str(backup))
+    assert "already restored" in swarmctl(restored, *again)
+    assert "already part of a swarm" in swarmctl(restored, *again, "--rehearse", fails=True)
     info = restored.info()
     assert info.cluster_id == old.cluster_id
     assert info.node_id not in (old.node_id, "")

@@ -234,6 +234,8 @@ class VolumeBackup(_message.Message):
     HOSTNAME_FIELD_NUMBER: _builtins.int
     PART_FIELD_NUMBER: _builtins.int
     HAS_SERIES_ENDED_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    TARGET_NAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """restic's id, with 64 digits."""
     taken_at_ns: _builtins.int
@@ -245,6 +247,9 @@ class VolumeBackup(_message.Message):
     """The node that had the volumes."""
     has_series_ended: _builtins.bool
     """True if no volume continues the series, so that it never expires. It is set only in responses."""
+    cluster_id: _builtins.str
+    """These are set in a backup of a cluster's state. The name is the one in that cluster."""
+    target_name: _builtins.str
     @_builtins.property
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Volumes' names, and the absolute paths of folders."""
@@ -264,10 +269,12 @@ class VolumeBackup(_message.Message):
         hostname: _builtins.str = ...,
         part: Global___BackupPart | None = ...,
         has_series_ended: _builtins.bool = ...,
+        cluster_id: _builtins.str = ...,
+        target_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_series_ended", b"has_series_ended", "hostname", b"hostname", "id", b"id", "part", b"part", "series", b"series", "size_bytes", b"size_bytes", "taken_at_ns", b"taken_at_ns", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "has_series_ended", b"has_series_ended", "hostname", b"hostname", "id", b"id", "part", b"part", "series", b"series", "size_bytes", b"size_bytes", "taken_at_ns", b"taken_at_ns", "target_name", b"target_name", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

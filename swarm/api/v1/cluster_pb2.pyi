@@ -211,6 +211,7 @@ class Cluster(_message.Message):
     FORMER_ROOTS_FIELD_NUMBER: _builtins.int
     STOLEN_NODES_FIELD_NUMBER: _builtins.int
     IS_REHEARSAL_FIELD_NUMBER: _builtins.int
+    RESTORED_FROM_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     root_certificate_pem: _builtins.bytes
     """The newest root, which issues all certificates."""
@@ -220,6 +221,8 @@ class Cluster(_message.Message):
     """The log may contain operations up to this feature level."""
     is_rehearsal: _builtins.bool
     """Set by `cluster restore --rehearse`. Such a cluster leaves the living one alone (decision 83)."""
+    restored_from: _builtins.str
+    """The id of the backup that this cluster was restored from. It lets the command continue."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -251,10 +254,11 @@ class Cluster(_message.Message):
         former_roots: _abc.Iterable[Global___FormerRoot] | None = ...,
         stolen_nodes: _abc.Iterable[Global___StolenNode] | None = ...,
         is_rehearsal: _builtins.bool = ...,
+        restored_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "registry", b"registry", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "is_rehearsal", b"is_rehearsal", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "is_rehearsal", b"is_rehearsal", "meta", b"meta", "network", b"network", "registry", b"registry", "restored_from", b"restored_from", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 import builtins as _builtins
@@ -259,23 +260,63 @@ Global___RestoreRequest: _TypeAlias = RestoreRequest  # noqa: Y015
 class RestoreSettings(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class EnvironmentEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ADVERTISE_ADDRESS_FIELD_NUMBER: _builtins.int
     LISTEN_ADDRESS_FIELD_NUMBER: _builtins.int
     PASSPHRASE_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
+    ENVIRONMENT_FIELD_NUMBER: _builtins.int
+    BACKUP_ID_FIELD_NUMBER: _builtins.int
+    IS_REHEARSAL_FIELD_NUMBER: _builtins.int
+    WITHOUT_IMAGES_FIELD_NUMBER: _builtins.int
     advertise_address: _builtins.str
     listen_address: _builtins.str
     passphrase: _builtins.str
     """The passphrase that decrypts the backup. It is not stored."""
+    location: _builtins.str
+    """"s3:" and a URL, or the absolute path of a target's folder. If it is set, no data follows."""
+    backup_id: _builtins.str
+    """The first digits of a backup in that target. By default, it is the latest."""
+    is_rehearsal: _builtins.bool
+    without_images: _builtins.bool
+    @_builtins.property
+    def environment(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The keys for S3."""
+
     def __init__(
         self,
         *,
         advertise_address: _builtins.str = ...,
         listen_address: _builtins.str = ...,
         passphrase: _builtins.str = ...,
+        location: _builtins.str = ...,
+        environment: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        backup_id: _builtins.str = ...,
+        is_rehearsal: _builtins.bool = ...,
+        without_images: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "listen_address", b"listen_address", "passphrase", b"passphrase"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "backup_id", b"backup_id", "environment", b"environment", "is_rehearsal", b"is_rehearsal", "listen_address", b"listen_address", "location", b"location", "passphrase", b"passphrase", "without_images", b"without_images"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -292,6 +333,9 @@ class RestoreResponse(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     STORE_VERSION_FIELD_NUMBER: _builtins.int
     IMAGES_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    WAS_RESTORED_FIELD_NUMBER: _builtins.int
+    MISSING_IMAGES_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     join_address: _builtins.str
@@ -301,6 +345,16 @@ class RestoreResponse(_message.Message):
     store_version: _builtins.int
     images: _builtins.int
     """The number of images that came from the backup."""
+    was_restored: _builtins.bool
+    """True if an earlier call has restored this backup, so that nothing was changed."""
+    @_builtins.property
+    def backup(self) -> _backup_pb2.VolumeBackup:
+        """The backup that was read. It is set only for a target."""
+
+    @_builtins.property
+    def missing_images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the cluster's images that this node doesn't have."""
+
     def __init__(
         self,
         *,
@@ -311,10 +365,13 @@ class RestoreResponse(_message.Message):
         nodes: _builtins.int = ...,
         store_version: _builtins.int = ...,
         images: _builtins.int = ...,
+        backup: _backup_pb2.VolumeBackup | None = ...,
+        was_restored: _builtins.bool = ...,
+        missing_images: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "images", b"images", "join_address", b"join_address", "node_id", b"node_id", "nodes", b"nodes", "services", b"services", "store_version", b"store_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "cluster_id", b"cluster_id", "images", b"images", "join_address", b"join_address", "missing_images", b"missing_images", "node_id", b"node_id", "nodes", b"nodes", "services", b"services", "store_version", b"store_version", "was_restored", b"was_restored"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -61,6 +61,11 @@ class ManagersStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachInput.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.FromString,
                 _registered_method=True)
+        self.SaveState = channel.unary_stream(
+                '/swarm.api.v1.Managers/SaveState',
+                request_serializer=swarm_dot_api_dot_v1_dot_managers__pb2.SaveStateRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_managers__pb2.SaveStateResponse.FromString,
+                _registered_method=True)
 
 
 class ManagersServicer:
@@ -100,6 +105,13 @@ class ManagersServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SaveState(self, request, context):
+        """Streams a backup file without images, for the agent that uploads it to a target.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ManagersServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -127,6 +139,11 @@ def add_ManagersServicer_to_server(servicer, server):
                     servicer.Attach,
                     request_deserializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachInput.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.SerializeToString,
+            ),
+            'SaveState': grpc.unary_stream_rpc_method_handler(
+                    servicer.SaveState,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_managers__pb2.SaveStateRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_managers__pb2.SaveStateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -264,6 +281,33 @@ class Managers:
             '/swarm.api.v1.Managers/Attach',
             swarm_dot_api_dot_v1_dot_attach__pb2.AttachInput.SerializeToString,
             swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SaveState(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Managers/SaveState',
+            swarm_dot_api_dot_v1_dot_managers__pb2.SaveStateRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_managers__pb2.SaveStateResponse.FromString,
             options,
             channel_credentials,
             insecure,

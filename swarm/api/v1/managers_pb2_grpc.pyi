@@ -43,6 +43,8 @@ class ManagersStub:
     """Attaches to a task whose agent is connected to this manager, or fails with NOT_FOUND. An empty
     frame is sent before the agent's output.
     """
+    SaveState: _grpc.UnaryStreamMultiCallable[_managers_pb2.SaveStateRequest, _managers_pb2.SaveStateResponse]
+    """Streams a backup file without images, for the agent that uploads it to a target."""
 
 @_typing.type_check_only
 class ManagersAsyncStub(ManagersStub):
@@ -57,6 +59,8 @@ class ManagersAsyncStub(ManagersStub):
     """Attaches to a task whose agent is connected to this manager, or fails with NOT_FOUND. An empty
     frame is sent before the agent's output.
     """
+    SaveState: _aio.UnaryStreamMultiCallable[_managers_pb2.SaveStateRequest, _managers_pb2.SaveStateResponse]  # type: ignore[assignment]
+    """Streams a backup file without images, for the agent that uploads it to a target."""
 
 class ManagersServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -98,5 +102,13 @@ class ManagersServicer(metaclass=_abc_1.ABCMeta):
         """Attaches to a task whose agent is connected to this manager, or fails with NOT_FOUND. An empty
         frame is sent before the agent's output.
         """
+
+    @_abc_1.abstractmethod
+    def SaveState(
+        self,
+        request: _managers_pb2.SaveStateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_managers_pb2.SaveStateResponse], _abc.AsyncIterator[_managers_pb2.SaveStateResponse]]:
+        """Streams a backup file without images, for the agent that uploads it to a target."""
 
 def add_ManagersServicer_to_server(servicer: ManagersServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1641,7 +1641,8 @@ class Service(_message.Message):
     """
     run_skipped: _builtins.bool
     """True if a stack's rollback has restored this job. It has succeeded with this spec before, so it
-    counts as complete and doesn't run again until an update changes its tasks.
+    counts as complete and doesn't run again until an update changes its tasks. A rehearsal also
+    sets it for the services that it leaves out.
     """
     registry_auth: _builtins.str
     """Registry credentials (Docker's X-Registry-Auth), kept until they are replaced. They are hidden

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import sys
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -15,41 +16,68 @@ from swarm import api
 from swarm.cli.cluster.group import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, print_warnings
-from swarm.cli.framework.flags import STRING, docker_bool_option
+from swarm.cli.framework.flags import STRING, F, docker_bool_option, list_option
 from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import time_ago
+from swarm.cli.service.create import read_env_files
+from swarm.cli.service.values import to_map
 from swarm.cli.volume.lost import restore_lost
 from swarm.client import Client
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
+from swarm.model.schedules import is_scheduled
+from swarm.model.transfers import NODE_SCHEME
+from swarm.model.units import join_names
 
 _CHUNK_BYTES = 256 << 10
-_PASSPHRASE_FILE = click.option(
-    "--passphrase-file", type=STRING, help="Read the passphrase from a file (default: ask for it)"
-)
-
+_NO_IMAGES = docker_bool_option("--no-images", help="Leave out the images")
 
 cluster = DockerGroup("cluster", help="Back up and restore the cluster")
 
 
+def _password_file_option(command: F) -> F:
+    """Declare --password-file, and the name that it had in 0.2.0."""
+    help_text = "Read the password from a file (default: ask for it)"
+    command = click.option("--password-file", type=STRING, help=help_text)(command)
+    return click.option("--passphrase-file", type=STRING, hidden=True)(command)
+
+
 @cluster.command(
     "backup",
-    help="Save the cluster's state and images to an encrypted file",
-    epilog="Volumes have their own backups. See `swarmctl volume backup --help`.",
+    help="Back up everything now, or save the cluster's state to a file",
+    epilog="Without a FILE, the volumes, the cluster's state and its images go to their backup "
+    "targets. A FILE is encrypted, and has the state and the images.",
 )
-@docker_bool_option("--no-images", help="Leave out the images")
-@_PASSPHRASE_FILE
-@click.argument("file", metavar="FILE|-")
+@_NO_IMAGES
+@_password_file_option
+@click.argument("file", metavar="[FILE|-]", required=False)
 @click.pass_obj
-def backup(session: Session, file: str, passphrase_file: str | None, no_images: bool) -> None:
-    passphrase = read_password(passphrase_file, "passphrase", confirm=True)
-    answers = _warn(session.client.cluster.backup(passphrase, without_images=no_images))
+def backup(
+    session: Session,
+    file: str | None,
+    no_images: bool,
+    password_file: str | None,
+    passphrase_file: str | None,
+) -> None:
+    password_file = password_file or passphrase_file
+    if file is None:
+        if no_images or password_file:
+            raise CliError("--no-images and --password-file apply only to a FILE. Name one.")
+        _back_up_everything(session.client)
+        return
+    password = read_password(password_file, "password", confirm=True)
+    answers = _warn(session.client.cluster.backup(password, without_images=no_images))
     if file == "-":
         _to_stdout(answers)
         return
     with _open_atomic(Path(file)) as target:
         size = _write_backup(answers, target)
     click.echo(f"Backed up the swarm to {file} ({size} bytes).")
+
+
+def _back_up_everything(client: Client) -> None:
+    pass
 
 
 def _warn(answers: Iterator[api.BackupResponse]) -> Iterator[api.BackupResponse]:
@@ -104,41 +132,113 @@ def _open_atomic(path: Path) -> Generator[IO[bytes]]:
         raise CliError(f"cannot write {path}: {reason}. The old file is unchanged.") from None
 
 
-@cluster.command("restore", help="Create a new cluster from a backup")
+@cluster.command(
+    "restore",
+    help="Create a new cluster from a backup",
+    epilog="SOURCE is a target such as s3:https://HOST/BUCKET, the folder of a target on a node, a "
+    "file, or - for stdin. From a target, the latest backup is restored unless you name a BACKUP. "
+    "If the command is interrupted, run it again.",
+)
 @advertise_addr_option
+@list_option("--env-file", help="Read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from a file")
 @listen_addr_option
+@_NO_IMAGES
+@_password_file_option
+@docker_bool_option(
+    "--rehearse", help="Try a restore with volumes, and leave the living cluster alone"
+)
 @docker_bool_option(
     "--volumes", help="Also restore the volumes of the nodes that don't return, from their backups"
 )
-@_PASSPHRASE_FILE
-@click.argument("file", metavar="FILE|-")
+@click.argument("source")
+@click.argument("backup_id", metavar="[BACKUP]", default="")
 @click.pass_obj
 def restore(
     session: Session,
-    file: str,
+    source: str,
+    backup_id: str,
     advertise_addr: str | None,
+    env_file: Sequence[str],
     listen_addr: str | None,
+    no_images: bool,
+    password_file: str | None,
     passphrase_file: str | None,
+    rehearse: bool,
     volumes: bool,
 ) -> None:
-    with _open_input(file) as source:
+    location = _location_of(source)
+    if not location and (env_file or backup_id):
+        raise CliError(
+            f"{source} is no target, so --env-file and BACKUP don't apply. To change a target's "
+            "keys after the restore, run `swarmctl backup-target update`."
+        )
+    with contextlib.nullcontext(io.BytesIO()) if location else _open_input(source) as file:
         settings = api.RestoreSettings(
             advertise_address=advertise_addr or "",
             listen_address=listen_addr or "",
-            passphrase=read_password(passphrase_file, "passphrase", confirm=False),
+            passphrase=read_password(password_file or passphrase_file, "password", confirm=False),
+            location=location,
+            environment=to_map(read_env_files(env_file, session.environment)),
+            backup_id=backup_id,
+            is_rehearsal=rehearse,
+            without_images=no_images,
         )
-        answer = session.client.daemon.restore(_restore_requests(source, settings))
-    click.echo(
-        f"Restored swarm {answer.cluster_id} from revision {answer.store_version}: "
-        f"{answer.services} services, {answer.nodes} nodes, {answer.images} images.\n"
-        f"This node ({answer.node_id}) is "
-        f"now its only manager, at {answer.join_address}.\nKeep the old managers switched "
-        "off. Find nodes that are down with 'swarmctl node ls', and remove the ones that "
-        "won't return.\nTo add managers, run 'swarmctl swarm join-token manager'."
-    )
-    _list_tokens(session.client)
-    if volumes:
+        answer = session.client.daemon.restore(_restore_requests(file, settings))
+    _describe_restore(answer)
+    if rehearse:
+        _describe_rehearsal(session.client)
+    else:
+        click.echo(
+            "Keep the old managers switched off. Find nodes that are down with 'swarmctl node ls', "
+            "and remove the ones that won't return.\nTo add managers, run 'swarmctl swarm "
+            "join-token manager'."
+        )
+        _list_tokens(session.client)
+    if volumes or rehearse:
         restore_lost(session.client, force=True, plan=False, quiet=False)
+
+
+def _location_of(source: str) -> str:
+    """Return the address or the absolute folder of a target, or "" if the source is a file."""
+    if source.startswith(NODE_SCHEME):
+        raise CliError(
+            f"Only a cluster can reach {source}. Run this command on that machine, or copy the "
+            "target from there. Then give its folder, such as /var/lib/swarm/worker/backups/NAME."
+        )
+    if source.startswith("s3:"):
+        return source
+    return str(Path(source).resolve()) if Path(source).is_dir() else ""
+
+
+def _describe_restore(answer: api.RestoreResponse) -> None:
+    contents = f"{answer.services} services, {answer.nodes} nodes, {answer.images} images"
+    if answer.was_restored:
+        click.echo(
+            f"This node has already restored swarm {answer.cluster_id} from this backup: "
+            f"{contents}. To start over, run `swarmctl leave --force`."
+        )
+    else:
+        origin = f"revision {answer.store_version}"
+        if answer.HasField("backup"):
+            origin = f"backup {answer.backup.id[:8]}, taken {time_ago(answer.backup.taken_at_ns)}"
+        click.echo(
+            f"Restored swarm {answer.cluster_id} from {origin}: {contents}.\n"
+            f"This node ({answer.node_id}) is now its only manager, at {answer.join_address}."
+        )
+    if names := join_names(answer.missing_images):
+        print_warnings([f"These images weren't restored: {names}. Build or load them again."])
+
+
+def _describe_rehearsal(client: Client) -> None:
+    click.echo(
+        "This is a rehearsal. It only reads the backup targets, starts no job, tells no channel, "
+        "and can't reach the living cluster's nodes.\nBut your services do run here with their "
+        "real secrets. They can send mail, and reach whatever this machine can reach.\n"
+        "To end the rehearsal, run `swarmctl leave --force`."
+    )
+    services = (view.service for view in client.services.list())
+    if names := sorted(row.name for row in services if row.run_skipped or is_scheduled(row)):
+        click.echo(f"These jobs and writers of shared volumes don't run: {join_names(names, 20)}.")
 
 
 def _list_tokens(client: Client) -> None:

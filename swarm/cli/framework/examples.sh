@@ -471,9 +471,9 @@ systemctl restart swarmd
 # Unlock this manager after a restart. Without a file, it asks for the key
 swarmctl swarm unlock <unlock-key
 
-echo "correct horse battery staple" >passphrase
+echo "correct horse battery staple" >password
 # Save the services and settings of the cluster, but not the data in volumes
-swarmctl cluster backup --passphrase-file passphrase swarm.backup
+swarmctl cluster backup --password-file password swarm.backup
 
 # On n2: leave the cluster
 swarmctl leave
@@ -488,7 +488,7 @@ until [ "$(swarmctl node inspect --format '{{.Status.State}}' n2)" = down ]; do 
 swarmctl node rm n2
 swarmctl leave --force
 # Create the cluster again after all managers were lost
-swarmctl cluster restore --passphrase-file passphrase swarm.backup
+swarmctl cluster restore --password-file password swarm.backup
 
 # Start a test cluster of five nodes on this machine
 swarmctl local up

@@ -31,6 +31,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Managers/Relay": _MANAGERS,
     "/swarm.api.v1.Managers/Logs": _MANAGERS,
     "/swarm.api.v1.Managers/Attach": _MANAGERS,
+    "/swarm.api.v1.Managers/SaveState": _MANAGERS,
     "/swarm.api.v1.Dispatcher/Session": _NODES,
     "/swarm.api.v1.Dispatcher/FindImage": _NODES,
     "/swarm.api.v1.Dispatcher/ReleaseImages": _NODES,

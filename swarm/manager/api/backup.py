@@ -1,4 +1,4 @@
-"""The control API method that streams a backup from a running manager."""
+"""Streams a backup from a running manager, to a user or to a manager's agent."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -8,11 +8,13 @@ import grpc.aio
 
 from swarm import api
 from swarm.manager.api.callers import CallContext
-from swarm.manager.api.requests import ControlRequests
+from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
+from swarm.manager.core.store.snapshot import StoreImage
 from swarm.manager.image_nodes import ImageNodes
+from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError, BackupWriter, check_passphrase
 from swarm.model.units import join_names
 
@@ -24,11 +26,7 @@ class BackupMethods(ControlRequests):
     async def Backup(
         self, request: api.BackupRequest, context: CallContext
     ) -> AsyncIterator[api.BackupResponse]:
-        """Stream an encrypted snapshot of everything committed before the call, and the images.
-
-        Pieces are encrypted one at a time on a thread, to limit memory use and keep the event loop
-        free.
-        """
+        """Stream an encrypted snapshot of everything committed before the call, and the images."""
         try:
             check_passphrase(request.passphrase)
         except BackupError as error:
@@ -39,8 +37,7 @@ class BackupMethods(ControlRequests):
         digests, warning = ([], "") if request.without_images else _find_images(self.store)
         writer = await asyncio.to_thread(BackupWriter, request.passphrase)
         yield api.BackupResponse(begins=True, data=writer.header)
-        frames = writer.seal_store(image.serialised())
-        while (frame := await asyncio.to_thread(next, frames, None)) is not None:
+        async for frame in _seal_store(writer, image):
             yield api.BackupResponse(data=frame)
         async for data in self._save_images(digests):
             yield api.BackupResponse(data=await asyncio.to_thread(writer.seal_images, data))
@@ -58,6 +55,25 @@ class BackupMethods(ControlRequests):
                 f"The images can't be saved: {error.details()}. To back up only the cluster's "
                 "state, add --no-images."
             ) from None
+
+
+async def save_state(manager: Manager, password: str) -> AsyncIterator[api.SaveStateResponse]:
+    """Stream a backup without images, and name the images that belong to it."""
+    await manager.read(READ_TIMEOUT_S)
+    image = manager.core.consensus.store_image()
+    digests, warning = _find_images(manager.store)
+    writer = await asyncio.to_thread(BackupWriter, password)
+    yield api.SaveStateResponse(data=writer.header, image_ids=digests, warning=warning)
+    async for frame in _seal_store(writer, image):
+        yield api.SaveStateResponse(data=frame)
+    yield api.SaveStateResponse(data=writer.seal_end())
+
+
+async def _seal_store(writer: BackupWriter, image: StoreImage) -> AsyncIterator[bytes]:
+    """Encrypt one piece at a time on a thread, to limit memory use and keep the event loop free."""
+    frames = writer.seal_store(image.serialised())
+    while (frame := await asyncio.to_thread(next, frames, None)) is not None:
+        yield frame
 
 
 def _find_images(view: View) -> tuple[list[str], str]:

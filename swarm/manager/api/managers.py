@@ -6,6 +6,7 @@ from contextlib import suppress
 from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersServicer
 from swarm.manager.api.authorization import peer_of
+from swarm.manager.api.backup import save_state
 from swarm.manager.api.interceptor import Context
 from swarm.manager.attach import AttachBroker
 from swarm.manager.errors import Unavailable
@@ -62,3 +63,9 @@ class ManagersApi(ManagersServicer):
     ) -> AsyncIterator[api.AttachOutput]:
         async for output in self._attached.serve_manager(request_iterator):
             yield output
+
+    async def SaveState(  # type: ignore[override]
+        self, request: api.SaveStateRequest, context: Context
+    ) -> AsyncIterator[api.SaveStateResponse]:
+        async for response in save_state(self._manager, request.password):
+            yield response

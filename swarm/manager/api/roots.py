@@ -22,7 +22,7 @@ class RootMethods(ControlRequests):
     ) -> api.RotateRootResponse:
         def build() -> api.Transaction:
             return begin_rotation(
-                self.store, _create_next_root, caller.who, time.time_ns(), force=request.force
+                self.store, create_next_root, caller.who, time.time_ns(), force=request.force
             )
 
         await self.commit(caller, request.request_id, build)
@@ -34,7 +34,7 @@ class RootMethods(ControlRequests):
     ) -> api.RemoveStolenNodeResponse:
         def build() -> api.Transaction:
             reachable = self.manager.reachable_members() or frozenset[int]()
-            keys = stolen.NewKeys(_create_next_root, generate_token, generate_unlock_key())
+            keys = stolen.NewKeys(create_next_root, generate_token, generate_unlock_key())
             return stolen.next_step(
                 self.store, request, reachable, keys, caller.who, time.time_ns()
             )
@@ -48,7 +48,7 @@ class RootMethods(ControlRequests):
         return api.RemoveStolenNodeResponse(node_id=node_id, removed=record, exposure=exposure)
 
 
-def _create_next_root(cluster: api.Cluster) -> NewRoot:
+def create_next_root(cluster: api.Cluster) -> NewRoot:
     now = datetime.now(UTC)
     old = KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem)
     new = create_root(cluster.id, now=now)

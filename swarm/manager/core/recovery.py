@@ -9,17 +9,24 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.manager.core import rehearsal
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.consensus import AppliedEntry
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.raft.confchange import conf_state_after
 from swarm.manager.core.store import Applied, Store, StoreChange
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.snapshot import StoreImage
+from swarm.manager.core.validate.roots import NewRoot
 from swarm.manager.core.volumes import marks, records
 from swarm.model.containers import is_container
+from swarm.model.cron import format_time
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
+from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import NS_PER_SECOND
+
+_LISTED_MAX = 20  # gRPC drops a long error.
 
 
 class NothingToRecover(Exception):  # noqa: N818  # an expected outcome
@@ -35,6 +42,50 @@ class NewCluster:
     conf_state: api.ConfState
     image: StoreImage
     changes: Sequence[StoreChange] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """What `cluster restore` changes in the state of a backup."""
+
+    backup_id: str = ""
+    # The name of the target that the backup was read from, and its place and keys as they are now.
+    # Without a location, its folder is on the new node.
+    target: api.BackupTarget | None = None
+    # If set, the cluster becomes a rehearsal with this root.
+    rehearsal_root: NewRoot | None = None
+
+
+def choose_backup(found: Sequence[api.VolumeBackup], reference: str) -> api.VolumeBackup:
+    """Return the backup of the state that the user means, or raise InvalidRequest.
+
+    `found` is ordered by time. Without a reference, the latest is meant unless that is unclear.
+    """
+    if not found:
+        raise FailedPrecondition(
+            "The target has no backup of a cluster's state. Check its address. Only a cluster's "
+            "default target gets the state."
+        )
+    if reference:
+        named = [backup for backup in found if backup.id.startswith(reference)]
+        if len(named) == 1:
+            return named[0]
+        reason = f"{reference} isn't the ID of exactly one backup."
+    elif len({backup.cluster_id for backup in found}) > 1:
+        reason = "The target has backups of several clusters."
+    else:
+        series = [backup.series for backup in found]
+        if len(set(series[series.index(series[-1]) :])) == 1:
+            return found[-1]
+        reason = "Two copies of the cluster have made backups during the same time."
+    latest = {(backup.cluster_id, backup.series): backup for backup in found}
+    lines = (
+        f"  {one.id[:8]}  {format_time(one.taken_at_ns, 'UTC')}  cluster {one.cluster_id} on "
+        f"{one.hostname}"
+        for one in sorted(latest.values(), key=lambda one: one.taken_at_ns)[-_LISTED_MAX:]
+    )
+    advice = "Add an ID to the command. These are the latest backups of each series:"
+    raise FailedPrecondition("\n".join([f"{reason} {advice}", *lines]))
 
 
 def apply_all(
@@ -66,7 +117,14 @@ def apply_all(
 
 
 def new_cluster(
-    store: Store, *, index: int, term: int, member: api.Member, node: api.Node, now_ns: int
+    store: Store,
+    *,
+    index: int,
+    term: int,
+    member: api.Member,
+    node: api.Node,
+    now_ns: int,
+    restore: Restore | None = None,
 ) -> NewCluster:
     """Turn a store into the initial snapshot of a cluster with one member.
 
@@ -77,9 +135,14 @@ def new_cluster(
     if cluster is None:
         raise NothingToRecover("it contains no cluster")
     transaction = api.Transaction(who=f"node {node.id}")
-    raised = api.Object(cluster=_next_incarnation(cluster, now_ns))
-    transaction.changes.add(replace=raised, expected_version=cluster.meta.version)
+    restore = restore or Restore()
+    cluster = copy_with(_next_incarnation(cluster, now_ns), restored_from=restore.backup_id)
     changed_by_id = {row.id: row for row in _ask_for_marks(store)}
+    if restore.rehearsal_root is not None:
+        cluster = rehearsal.with_own_root(cluster, restore.rehearsal_root)
+        nodes = (changed_by_id.get(row.id, row) for row in store.nodes())
+        changed_by_id = {row.id: rehearsal.as_unreachable(row, now_ns) for row in nodes}
+        transaction.changes.extend(rehearsal.silence(store, now_ns))
     known = changed_by_id.get(node.id) or store.node(node.id)
     if known is None:
         numbered = copy_with(node, number=pick_node_number(store, node.id))
@@ -87,7 +150,8 @@ def new_cluster(
     else:
         manager = changed_by_id[node.id] = copy_with(known)
         manager.role = manager.spec.role = api.NODE_ROLE_MANAGER
-    changed = [*changed_by_id.values(), *_stop_unstarted(store)]
+    changed = [cluster, *changed_by_id.values(), *_stop_unstarted(store)]
+    changed += _relocate_target(store, restore.target, node) if restore.target else ()
     transaction.changes.extend(map(replacement_of, changed))
     # A transfer may have gone on after this state was saved. Its steps could now undo newer data.
     transaction.changes.extend(
@@ -103,6 +167,19 @@ def new_cluster(
     store.apply_member_change(index + 2, change, conf_state)
     image = store.snapshot(index + 2, term, conf_state)
     return NewCluster(index + 2, term, conf_state, image, applied.changes)
+
+
+def _relocate_target(
+    store: Store, given: api.BackupTarget, node: api.Node
+) -> Iterator[api.BackupTarget]:
+    """Yield the changed row of the target. Its old keys may have been revoked."""
+    if (old := store.get_by_name(api.BackupTarget, given.name)) is not None:
+        target = copy_with(old, location=given.location, node_id="")
+        if not given.location:
+            target.location, target.node_id = NODE_SCHEME + node.description.hostname, node.id
+        target.secrets.environment.clear()
+        target.secrets.environment.update(given.secrets.environment)
+        yield target
 
 
 def _ask_for_marks(store: Store) -> Iterator[api.Node]:

@@ -58,13 +58,15 @@ class Backup:
 
     store: Store
     header: api.SnapshotHeader
+    # The digest of the file's header, which has a random salt.
+    id: str
 
 
 def check_passphrase(passphrase: str) -> None:
     """Raise BackupError if the passphrase is too short."""
     if len(passphrase) < PASSPHRASE_CHARACTERS_MIN:
         raise BackupError(
-            f"The passphrase is too short ({len(passphrase)} characters). Use at least "
+            f"The password is too short ({len(passphrase)} characters). Use at least "
             f"{PASSPHRASE_CHARACTERS_MIN}."
         )
 
@@ -136,7 +138,7 @@ class BackupReader:
             raise self._damage_error("it is incomplete", self._offset + len(self._buffer))
         store = self._restoration.finish()
         assert self._restoration.header is not None
-        return Backup(store, self._restoration.header)
+        return Backup(store, self._restoration.header, hashlib.sha256(self._header).hexdigest())
 
     def _read_header(self, header: bytes) -> Encrypter:
         if header[8] != _VERSION:
@@ -153,7 +155,7 @@ class BackupReader:
             raise self._damage_error("its header is not valid", 0)
         key = _derive_key(self._passphrase, salt, *cost)
         if key_id_of(key) != key_id:
-            raise BackupError("The passphrase is wrong. Nothing was changed.")
+            raise BackupError("The password is wrong. Nothing was changed.")
         self._header = header
         return Encrypter(key)
 

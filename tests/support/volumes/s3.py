@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+import shutil
 import subprocess
 import tempfile
 import time
@@ -12,31 +13,63 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.needs import find_program, require
-from tests.support.networks.lab import STATE, Lab
+from tests.support.networks.lab import STATE, Lab, Node
 from tests.support.waiting import until
 
 PASSWORD = "password-of-the-backups"
 SECRET_KEY = "secret-key-of-the-bucket"
 _KEYS = {"AWS_ACCESS_KEY_ID": "swarm", "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
 _PORT = 8333
+HTTPS_HOST = "s3.example.com"
+_ACTIONS_BY_IDENTITY = {"swarm": ["Admin"], "revoked": ["Admin"], "reader": ["Read", "List"]}
+_CERTIFY = f"""
+new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2'
+$new -subj /CN=private-ca -keyout ca.key -out ca.pem
+$new -subj /CN={HTTPS_HOST} -keyout server.key -out server.pem -CA ca.pem -CAkey ca.key \
+    -addext subjectAltName=DNS:{HTTPS_HOST} -addext basicConstraints=CA:FALSE
+"""
 
 
 class S3:
-    """Serves a folder from a lab's outside machine. The folder can outlive the lab."""
+    """Serves a folder from a machine during a `with` block. The folder can outlive the machine.
 
-    def __init__(self, lab: Lab, folder: Path) -> None:
+    It also answers with HTTPS as HTTPS_HOST, with the certificate of a private CA.
+    """
+
+    def __init__(self, outside: Node, folder: Path) -> None:
         require("restic")
         self.folder = folder
-        self.location = f"s3:http://{lab.outside.address}:{_PORT}/backups"
-        self._outside = lab.outside
+        self.location = f"s3:http://{outside.address}:{_PORT}/backups"
+        self._outside = outside
         self._server: subprocess.Popen[bytes] | None = None
+        self._actions_by_identity = dict(_ACTIONS_BY_IDENTITY)
+
+    def __enter__(self) -> S3:
+        try:
+            self.start()
+        except BaseException:
+            self.kill()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
 
     def start(self) -> None:
-        credentials = {"accessKey": _KEYS["AWS_ACCESS_KEY_ID"], "secretKey": SECRET_KEY}
-        identity = {"name": "swarm", "credentials": [credentials], "actions": ["Admin"]}
-        (self.folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        identities = [
+            {
+                "name": name,
+                "credentials": [{"accessKey": name, "secretKey": SECRET_KEY}],
+                "actions": actions,
+            }
+            for name, actions in self._actions_by_identity.items()
+        ]
+        (self.folder / "s3.json").write_text(json.dumps({"identities": identities}))
+        if not (self.folder / "ca.pem").exists():
+            subprocess.run(["sh", "-ec", _CERTIFY], cwd=self.folder, check=True, capture_output=True)
         flags = (
             f"-dir=. -ip={self._outside.address} -s3 -s3.config=s3.json -volume.max=100 "
+            "-s3.port.https=443 -s3.cert.file=server.pem -s3.key.file=server.key "
             "-master.volumeSizeLimitMB=1024 -master.telemetry=false -master.peers=none"
         )
         # SeaweedFS has sockets with fixed names in /tmp, so two servers would use each other's.
@@ -58,6 +91,34 @@ class S3:
             self._server.kill()
             self._server.wait()
 
+    def revoke(self, identity: str) -> None:
+        del self._actions_by_identity[identity]
+        self.kill()
+        self.start()
+
+    def introduce(self, node: Node) -> None:
+        """Let a machine resolve HTTPS_HOST, and give it the file /etc/private-ca.pem."""
+        node.shell(f"echo {self._outside.address} {HTTPS_HOST} >>/etc/hosts")
+        shutil.copy(self.folder / "ca.pem", node.path("/etc/private-ca.pem"))
+
+    @staticmethod
+    def format_keys(identity: str) -> str:
+        return f"AWS_ACCESS_KEY_ID={identity}\nAWS_SECRET_ACCESS_KEY={SECRET_KEY}\n"
+
+    def digest_objects(self, folder: str = "/buckets/backups") -> dict[str, str]:
+        """Return the SHA-256 of each object in the bucket by its path, as the filer serves them."""
+        filer = f"http://{self._outside.address}:8888"
+        curl = "curl -sf --noproxy '*'"
+        listed = self._outside.run(f"{curl} -H 'Accept: application/json' {filer}{folder}/?limit=9999")
+        digest_by_path: dict[str, str] = {}
+        for entry in json.loads(listed)["Entries"] or ():
+            path = entry["FullPath"]
+            if entry["Mode"] >> 31:  # This is Go's bit for a folder.
+                digest_by_path |= self.digest_objects(path)
+            else:
+                digest_by_path[path] = self._outside.run(f"{curl} {filer}{path} | sha256sum")
+        return digest_by_path
+
     def run_restic(self, repository: str, arguments: str, password: str = PASSWORD) -> str:
         variables = shlex.join(f"{name}={value}" for name, value in _KEYS.items())
         return self._outside.run(
@@ -74,20 +135,14 @@ class S3:
             yield Path(folder, "volumes")
 
 
-@contextmanager
-def serve_s3(lab: Lab, folder: Path) -> Generator[S3]:
-    s3 = S3(lab, folder)
-    try:
-        s3.start()
-        yield s3
-    finally:
-        s3.kill()
+def serve_s3(lab: Lab, folder: Path) -> S3:
+    return S3(lab.outside, folder)
 
 
 def target_command(lab: Lab, name: str, location: str, password: str = PASSWORD) -> str:
     """Write the files with a target's secrets, and return swarmctl's arguments that add it."""
     folder = lab.outside.path(STATE)
     (folder / "password").write_text(f"{password}\n")
-    (folder / "keys").write_text("".join(f"{key}={value}\n" for key, value in _KEYS.items()))
+    (folder / "keys").write_text(S3.format_keys("swarm"))
     keys = f"--env-file {folder}/keys" if location.startswith("s3:") else ""
     return f"backup-target add --password-file {folder}/password {keys} {name} {location}"

@@ -140,7 +140,7 @@ def test_init(manager, swarmctl, words) -> None:
         (
             ("cluster", "backup", "file"),
             1,
-            "The passphrase can't be typed here. Give it with --passphrase-file.",
+            "The password can't be typed here. Give it with --password-file.",
         ),
         (
             ("init", "--availability", "foo"),

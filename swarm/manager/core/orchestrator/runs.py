@@ -24,8 +24,7 @@ from swarm.model.units import ellipsis
 
 def begin_run(view: View, service: api.Service, now_ns: int, due_ns: int = 0) -> None:
     """Begin the next run with the newest spec. A run that hasn't ended is stopped."""
-    if is_run_active(service):
-        _end_run(service, api.RUN_STATE_STOPPED, "the next run replaced it", now_ns)
+    stop_run(service, "the next run replaced it", now_ns)
     old = copy_with(service)
     service.schedule.previous_run.CopyFrom(old.run)
     service.run.CopyFrom(
@@ -41,6 +40,11 @@ def begin_run(view: View, service: api.Service, now_ns: int, due_ns: int = 0) ->
     service.held = must_wait(view, old, service, spec)
     if service.held:
         begin_wait(view, service, spec)
+
+
+def stop_run(service: api.Service, reason: str, now_ns: int) -> None:
+    if is_run_active(service):
+        _end_run(service, api.RUN_STATE_STOPPED, reason, now_ns)
 
 
 def end_if_over(view: View, service: api.Service, now_ns: int) -> None:

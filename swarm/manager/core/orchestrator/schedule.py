@@ -84,6 +84,9 @@ class Schedules(Controller):
             return
         service = copy_with(old)
         runs.end_if_over(view, service, ctx.now_ns)
+        if view.is_rehearsal:
+            # Only `service run` starts the job, because the living cluster follows the schedule.
+            service.schedule.expression, service.schedule.next_ns = "", 0
         if has_times(service.schedule):
             _follow_schedule(view, service, ctx.now_ns)
         if service != old:

@@ -89,7 +89,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             is_detailed = answer.failing or answer.waiting or answer.waits_for
             answer.problems.extend(p for p in found if kind_of(p.id) != TASKS or not is_detailed)
             notes = [
-                _describe_last_change(service),
+                _describe_last_change(view, service),
                 describe_schedule_status(service),
                 _describe_scaling(service, spec or api.ServiceSpec()),
                 *_describe_conditions(view, spec, answer.waiting),
@@ -119,8 +119,11 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             raise InvalidRequest("Give a service, a task or a node.")
 
 
-def _describe_last_change(service: api.Service) -> str:
+def _describe_last_change(view: View, service: api.Service) -> str:
     """Say why the service doesn't run what was last deployed, or return an empty string."""
+    if service.run_skipped and view.is_rehearsal:
+        start = f"swarmctl service update --force {service.name}"
+        return f"This rehearsal has left the service out. To start it, run `{start}`."
     if service.run_skipped:
         return "A rollback of its stack has restored this job, and didn't run it again."
     # A canary that needs the user is among the problems.

@@ -2,7 +2,7 @@
 
 import hashlib
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
@@ -56,12 +56,23 @@ def new_target(view: View, request: api.CreateBackupTargetRequest, key: str) -> 
     if location.startswith(NODE_SCHEME):
         node = resolve.node(view, location.removeprefix(NODE_SCHEME))
         target.node_id, target.location = node.id, NODE_SCHEME + unique_name(view, node)
-    elif not _S3_LOCATION.fullmatch(location):
+    else:
+        check_s3_location(location, "node:HOSTNAME")
+    return target
+
+
+def check_s3_location(location: str, alternative: str) -> None:
+    if not _S3_LOCATION.fullmatch(location):
         raise InvalidRequest(
-            "The location must look like s3:https://s3.example.com/BUCKET or node:HOSTNAME. Keys "
+            f"The location must look like s3:https://s3.example.com/BUCKET or {alternative}. Keys "
             "belong in the --env-file."
         )
-    return target
+
+
+def check_keys(environment: Mapping[str, str]) -> None:
+    for name, value in environment.items():
+        if name not in _VARIABLES or not value.isprintable():
+            raise InvalidRequest(f"The --env-file may set only {', '.join(_VARIABLES)}.")
 
 
 def with_settings(
@@ -82,9 +93,7 @@ def with_settings(
             raise InvalidRequest(
                 f"The value of {flag} is invalid: {error}. Use a value such as {setting.default}."
             ) from None
-    for name, value in request.environment.items():
-        if name not in _VARIABLES or not value.isprintable():
-            raise InvalidRequest(f"The --env-file may set only {', '.join(_VARIABLES)}.")
+    check_keys(request.environment)
     if request.environment:
         changed.secrets.environment.clear()
         changed.secrets.environment.update(request.environment)

@@ -3,8 +3,16 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.raft.confchange import conf_state_after
-from swarm.manager.core.recovery import NewCluster, NothingToRecover, apply_all, new_cluster
+from swarm.manager.core.recovery import (
+    NewCluster,
+    NothingToRecover,
+    Restore,
+    apply_all,
+    choose_backup,
+    new_cluster,
+)
 from swarm.manager.core.store import Store, StoreObject
 from swarm.manager.core.store.kinds import TABLES
 from swarm.manager.core.store.objects import wrap
@@ -160,3 +168,54 @@ def test_a_machine_that_the_backup_does_not_know_becomes_a_node() -> None:
 def test_empty_learner_has_nothing_to_recover() -> None:
     with pytest.raises(NothingToRecover):
         made_anew(Store())
+
+
+@pytest.mark.parametrize(
+    ("location", "expected"), [("s3:new/bucket", ("s3:new/bucket", "")), ("", ("node:spare", "n"))]
+)
+def test_target_gets_the_place_and_keys_of_the_restore(
+    location: str, expected: tuple[str, str]
+) -> None:
+    store = begun()
+    old = api.TargetSecrets(password="kept", environment={"AWS_SESSION_TOKEN": "revoked"})
+    apply_all(store, GROUP, [normal(2, api.BackupTarget(id="t", name="offsite", secrets=old))])
+    given = api.BackupTarget(name="offsite", location=location)
+    given.secrets.environment["AWS_ACCESS_KEY_ID"] = "new"
+    node = api.Node(id="n", description=api.NodeDescription(hostname="spare"))
+
+    made = read_back(made_anew(store, node=node, restore=Restore("backup", given)))
+
+    (target,) = made.rows(api.BackupTarget)
+    assert (target.location, target.node_id) == expected
+    assert target.secrets.password == "kept"
+    assert dict(target.secrets.environment) == {"AWS_ACCESS_KEY_ID": "new"}
+
+
+def backups(text: str) -> list[api.VolumeBackup]:
+    """Return a backup for each word, whose two letters are its cluster and its series."""
+    return [
+        api.VolumeBackup(id=f"{number}f", taken_at_ns=number, cluster_id=word[0], series=word[1])
+        for number, word in enumerate(text.split())
+    ]
+
+
+@pytest.mark.parametrize(
+    ("found", "reference", "chosen"),
+    [("ax ax ay", "", "2f"), ("ax ay ax az", "", "3f"), ("ax bz", "0", "0f")],
+)
+def test_latest_or_named_backup_is_restored(found: str, reference: str, chosen: str) -> None:
+    assert choose_backup(backups(found), reference).id == chosen
+
+
+@pytest.mark.parametrize(
+    ("found", "reference", "error"),
+    [
+        ("", "", "has no backup"),
+        ("ax ax bz", "", "(?s)several clusters.*1f.*2f"),
+        ("ax ay ax", "", "(?s)Two copies.*1f.*2f"),
+        ("ax", "7", "(?s)7 isn't the ID.*0f"),
+    ],
+)
+def test_unclear_backup_is_refused_with_a_list(found: str, reference: str, error: str) -> None:
+    with pytest.raises(InvalidRequest, match=error):
+        choose_backup(backups(found), reference)

@@ -66,7 +66,7 @@ def test_backup_is_unreadable_without_the_passphrase(store: Store) -> None:
     data = written(store)
     assert b"PRIVATE KEY" not in data
     assert b"SWMTKN" not in data
-    with pytest.raises(BackupError, match="The passphrase is wrong"):
+    with pytest.raises(BackupError, match="The password is wrong"):
         read(data, PASSPHRASE + " ")
 
 
@@ -135,5 +135,5 @@ def test_a_header_that_asks_for_all_memory_is_refused(store: Store) -> None:
 
 def test_a_short_passphrase_is_refused() -> None:
     check_passphrase("x" * 12)
-    with pytest.raises(BackupError, match="The passphrase is too short"):
+    with pytest.raises(BackupError, match="The password is too short"):
         check_passphrase("x" * 11)

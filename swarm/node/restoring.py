@@ -1,0 +1,199 @@
+"""Reads a cluster's backup from a file or from a target, for `cluster restore` (decision 83).
+
+The images are stored before the cluster exists. So they need no agent, and a failure leaves no
+half-restored cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, AsyncIterator, Generator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.host.trees import remove_tree
+from swarm.host.uninterrupted import finish_in_thread
+from swarm.images.layout import COPY_BYTES, ImageDamaged, Layout
+from swarm.manager.core.recovery import choose_backup
+from swarm.manager.core.validate.backup_targets import check_keys, check_s3_location
+from swarm.manager.storage.backup import Backup, BackupReader
+from swarm.model.transfers import STATE_REPOSITORY
+from swarm.node.errors import NodeError
+from swarm.node.state import StateFolder
+from swarm.worker.volumes.outcome import StepFailed
+
+if TYPE_CHECKING:
+    from swarm.worker.volumes.state import StateRepository
+
+_WITHOUT_IMAGES = "Nothing was changed. To restore all the rest, add --no-images."
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A backup that has been read and verified."""
+
+    backup: Backup
+    # An image archive or an OCI layout.
+    images: Path | None
+    # The other fields are set if the backup comes from a target. See `recovery.Restore.target`.
+    stored: api.VolumeBackup | None = None
+    target: api.BackupTarget | None = None
+    target_folder: Path | None = None
+
+    @property
+    def backup_id(self) -> str:
+        return self.stored.id if self.stored else self.backup.id
+
+    def install_files(self, folder: StateFolder) -> None:
+        """Give the node the images and the target's folder, or raise NodeError. This blocks."""
+        if self.target and self.target_folder:
+            _link_target(folder.backups / self.target.name, self.target_folder)
+        if self.images:
+            try:
+                _install_images(self.images, Layout(folder.images))
+            except (ImageDamaged, OSError) as error:
+                reason = error.strerror if isinstance(error, OSError) else error
+                raise NodeError(
+                    f"The images can't be restored: {str(reason).rstrip('.')}. {_WITHOUT_IMAGES}"
+                ) from None
+
+
+@asynccontextmanager
+async def open_source(
+    settings: api.RestoreSettings, chunks: AsyncIterator[bytes], folder: StateFolder
+) -> AsyncGenerator[Source]:
+    """Read the backup from `chunks`, or from the target that the settings name.
+
+    Raise BackupError, NodeError or InvalidRequest.
+    """
+    folder.downloads.mkdir(mode=0o700, exist_ok=True)
+    work = Path(mkdtemp(dir=folder.downloads))
+    try:
+        if settings.location:
+            yield await _download(settings, work)
+        else:
+            archive = None if settings.without_images else work / "images.tar"
+            backup = await _decrypt(settings, chunks, archive)
+            yield Source(backup, archive if archive and archive.stat().st_size else None)
+    finally:
+        await finish_in_thread(remove_tree, work)
+
+
+async def is_same_backup(
+    settings: api.RestoreSettings, chunks: AsyncIterator[bytes], backup_id: str
+) -> bool:
+    """Return True if the request may mean the backup with this id.
+
+    It needn't be a target's latest, because the restored cluster makes backups too.
+    """
+    if not settings.location:
+        return (await _decrypt(settings, chunks, None)).id == backup_id
+    with _as_node_errors():
+        found = await _open_target(settings).list_states()
+    return backup_id.startswith(settings.backup_id) and any(one.id == backup_id for one in found)
+
+
+async def _decrypt(
+    settings: api.RestoreSettings, chunks: AsyncIterator[bytes], archive: Path | None
+) -> Backup:
+    with (archive or Path(os.devnull)).open("wb") as images:
+        reader = BackupReader(settings.passphrase, images)
+        async for data in chunks:
+            await asyncio.to_thread(reader.feed, data)
+    return reader.finish()
+
+
+async def _download(settings: api.RestoreSettings, work: Path) -> Source:
+    from swarm.worker.volumes.state import IMAGES, STATE
+
+    repository = _open_target(settings, work)
+    with _as_node_errors():
+        stored = choose_backup(await repository.list_states(), settings.backup_id)
+        state = await repository.download(stored.id, STATE, work)
+    backup = await _decrypt(settings, _read_chunks(state), None)
+    if backup.store.get_by_name(api.BackupTarget, stored.target_name) is None:
+        raise NodeError(f"Backup {stored.id[:8]} doesn't know its own target. Name another backup.")
+    with _as_node_errors(f" {_WITHOUT_IMAGES}"):
+        images = (
+            None if settings.without_images else await repository.download(stored.id, IMAGES, work)
+        )
+    folder = _folder_of(settings)
+    target = api.BackupTarget(name=stored.target_name)
+    if folder is None:
+        target.location = settings.location.rstrip("/")
+        target.secrets.environment.update(settings.environment)
+    return Source(backup, images, stored, target, folder)
+
+
+def _folder_of(settings: api.RestoreSettings) -> Path | None:
+    return Path(settings.location).resolve() if settings.location.startswith("/") else None
+
+
+def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> StateRepository:
+    # Only a restore needs restic's modules in this process.
+    from swarm.worker.volumes.state import StateRepository
+
+    location = settings.location.rstrip("/")
+    check_keys(settings.environment)
+    repository = api.Repository(
+        name=STATE_REPOSITORY, password=settings.passphrase, environment=settings.environment
+    )
+    if (folder := _folder_of(settings)) is None:
+        check_s3_location(location, "a file or folder")
+        repository.s3_location = location
+    elif not (folder / STATE_REPOSITORY).is_dir():
+        raise NodeError(
+            f"{location} has no folder {STATE_REPOSITORY}. Give the folder of a default target, "
+            "such as /var/lib/swarm/worker/backups/NAME."
+        )
+    repository.target_name = location
+    return StateRepository(repository, None, "restore", cache, folder=folder)
+
+
+@contextmanager
+def _as_node_errors(advice: str = "") -> Generator[None]:
+    try:
+        yield
+    except StepFailed as error:
+        raise NodeError(f"{error}{advice}") from None
+
+
+async def _read_chunks(path: Path) -> AsyncIterator[bytes]:
+    with path.open("rb") as file:
+        while data := await asyncio.to_thread(file.read, COPY_BYTES):
+            yield data
+
+
+def _link_target(place: Path, folder: Path) -> None:
+    """Make the agent serve a target's folder, wherever the user has put it."""
+    if place.resolve() == folder:
+        return
+    if place.exists():
+        raise NodeError(
+            f"This machine has other backups of target {place.name} in {place}. Restore from that "
+            "folder, or move it away."
+        )
+    place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    place.symlink_to(folder)
+
+
+def _install_images(source: Path, layout: Layout) -> None:
+    if source.is_dir():
+        downloaded = Layout(source)
+        descriptors = downloaded.read_index()
+        for digest in downloaded.reachable_blobs(descriptors):
+            path = downloaded.blob_path(digest)
+            with path.open("rb") as blob:
+                layout.write_blob(blob, digest)
+            path.unlink()
+    else:
+        from swarm.worker.images.archive import load_archive
+
+        descriptors = [image.descriptor for image in load_archive(layout, source)]
+    for descriptor in descriptors:
+        layout.pin_image(descriptor)
