@@ -28,7 +28,7 @@ from swarm.node.state import StateFolder
 from swarm.worker.volumes.outcome import StepFailed
 
 if TYPE_CHECKING:
-    from swarm.worker.volumes.state import StateRepository
+    from swarm.worker.volumes.restic import Restic
 
 _WITHOUT_IMAGES = "Nothing was changed. To restore all the rest, add --no-images."
 
@@ -94,7 +94,7 @@ async def is_same_backup(
     if not settings.location:
         return (await _decrypt(settings, chunks, None)).id == backup_id
     with _as_node_errors():
-        found = await _open_target(settings).list_states()
+        found = await _open_target(settings).read_backups()
     return backup_id.startswith(settings.backup_id) and any(one.id == backup_id for one in found)
 
 
@@ -109,18 +109,18 @@ async def _decrypt(
 
 
 async def _download(settings: api.RestoreSettings, work: Path) -> Source:
-    from swarm.worker.volumes.state import IMAGES, STATE
+    from swarm.worker.volumes.state import IMAGES, STATE, download_part
 
-    repository = _open_target(settings, work)
+    restic = _open_target(settings, work)
     with _as_node_errors():
-        stored = choose_backup(await repository.list_states(), settings.backup_id)
-        state = await repository.download(stored.id, STATE, work)
+        stored = choose_backup(await restic.read_backups(), settings.backup_id)
+        state = await download_part(restic, stored.id, STATE, work)
     backup = await _decrypt(settings, _read_chunks(state), None)
     if backup.store.get_by_name(api.BackupTarget, stored.target_name) is None:
         raise NodeError(f"Backup {stored.id[:8]} doesn't know its own target. Name another backup.")
     with _as_node_errors(f" {_WITHOUT_IMAGES}"):
         images = (
-            None if settings.without_images else await repository.download(stored.id, IMAGES, work)
+            None if settings.without_images else await download_part(restic, stored.id, IMAGES, work)
         )
     folder = _folder_of(settings)
     target = api.BackupTarget(name=stored.target_name)
@@ -134,9 +134,10 @@ def _folder_of(settings: api.RestoreSettings) -> Path | None:
     return Path(settings.location).resolve() if settings.location.startswith("/") else None
 
 
-def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> StateRepository:
+def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> Restic:
     # Only a restore needs restic's modules in this process.
-    from swarm.worker.volumes.state import StateRepository
+    from swarm.worker.volumes.restic import Restic
+    from swarm.worker.volumes.state import with_state_key
 
     location = settings.location.rstrip("/")
     check_keys(settings.environment)
@@ -152,13 +153,22 @@ def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> St
             "such as /var/lib/swarm/worker/backups/NAME."
         )
     repository.target_name = location
-    return StateRepository(repository, None, "restore", cache, folder=folder)
+    return Restic(with_state_key(repository), None, "restore", cache, folder=folder)
 
 
 @contextmanager
 def _as_node_errors(advice: str = "") -> Generator[None]:
+    from swarm.worker.volumes.restic import KeysRefused, WrongPassword
+
     try:
         yield
+    except WrongPassword:
+        raise NodeError(
+            "The password doesn't open the cluster's backups in this target. If it is the right "
+            f"one, somebody has replaced the repository {STATE_REPOSITORY}. Nothing was changed."
+        ) from None
+    except KeysRefused as error:
+        raise NodeError(f"{error.finding} Check the keys in the --env-file.") from None
     except StepFailed as error:
         raise NodeError(f"{error}{advice}") from None
 

@@ -22,8 +22,9 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import time_ago
 from swarm.cli.service.create import read_env_files
 from swarm.cli.service.values import to_map
+from swarm.cli.volume import transfers
 from swarm.cli.volume.lost import restore_lost
-from swarm.client import Client
+from swarm.client import Client, SwarmError
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
 from swarm.model.schedules import is_scheduled
@@ -77,7 +78,30 @@ def backup(
 
 
 def _back_up_everything(client: Client) -> None:
-    pass
+    """Back up each stack, each other volume and then the state. A failure doesn't stop the rest."""
+    planned = [one for one in client.backup_targets.list_coverage() if one.planned_target]
+    errors: list[str] = []
+    attempted: set[tuple[str, str]] = set()
+
+    def back_up(subject: str, request: api.CreateTransferRequest) -> None:
+        try:
+            parts = client.transfers.create_set(request)
+            for view in parts:
+                attempted.update((name, view.transfer.node_id) for name in view.transfer.volumes)
+            transfers.print_backup(transfers.follow_parts(client, parts, quiet=False))
+        except SwarmError as error:
+            errors.append(f"{subject}: {error.reason}")
+
+    kind = api.TRANSFER_KIND_BACKUP
+    for stack in sorted({one.stack for one in planned} - {""}):
+        back_up(f"stack {stack}", api.CreateTransferRequest(kind=kind, stack=stack))
+    for one in planned:
+        if one.name and (one.name, one.node_id) not in attempted:
+            request = api.CreateTransferRequest(kind=kind, volume=one.name, node=one.node_id)
+            back_up(f"{one.alias} of {one.hostname}", request)
+    back_up("the cluster's state", api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP))
+    if errors:
+        raise CliError("\n".join(["Some backups weren't made.", *errors]))
 
 
 def _warn(answers: Iterator[api.BackupResponse]) -> Iterator[api.BackupResponse]:
