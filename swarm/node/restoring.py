@@ -118,10 +118,10 @@ async def _download(settings: api.RestoreSettings, work: Path) -> Source:
     backup = await _decrypt(settings, _read_chunks(state), None)
     if backup.store.get_by_name(api.BackupTarget, stored.target_name) is None:
         raise NodeError(f"Backup {stored.id[:8]} doesn't know its own target. Name another backup.")
-    with _as_node_errors(f" {_WITHOUT_IMAGES}"):
-        images = (
-            None if settings.without_images else await download_part(restic, stored.id, IMAGES, work)
-        )
+    images = None
+    if not settings.without_images:
+        with _as_node_errors(f" {_WITHOUT_IMAGES}"):
+            images = await download_part(restic, stored.id, IMAGES, work)
     folder = _folder_of(settings)
     target = api.BackupTarget(name=stored.target_name)
     if folder is None:

@@ -66,7 +66,9 @@ class S3:
         ]
         (self.folder / "s3.json").write_text(json.dumps({"identities": identities}))
         if not (self.folder / "ca.pem").exists():
-            subprocess.run(["sh", "-ec", _CERTIFY], cwd=self.folder, check=True, capture_output=True)
+            subprocess.run(
+                ["sh", "-ec", _CERTIFY], cwd=self.folder, check=True, capture_output=True
+            )
         flags = (
             f"-dir=. -ip={self._outside.address} -s3 -s3.config=s3.json -volume.max=100 "
             "-s3.port.https=443 -s3.cert.file=server.pem -s3.key.file=server.key "
@@ -109,7 +111,9 @@ class S3:
         """Return the SHA-256 of each object in the bucket by its path, as the filer serves them."""
         filer = f"http://{self._outside.address}:8888"
         curl = "curl -sf --noproxy '*'"
-        listed = self._outside.run(f"{curl} -H 'Accept: application/json' {filer}{folder}/?limit=9999")
+        listed = self._outside.run(
+            f"{curl} -H 'Accept: application/json' {filer}{folder}/?limit=9999"
+        )
         digest_by_path: dict[str, str] = {}
         for entry in json.loads(listed)["Entries"] or ():
             path = entry["FullPath"]
