@@ -372,7 +372,7 @@ class Process:
             node_id=self._config.node_id,
             hostname=self._config.hostname,
             bundle=lambda: self._bundle,
-            fetch_image=images.fetch_image,
+            images=images,
             deliver=self._deliver_event,
             state=Path(self._config.state_dir).parent,
         )

@@ -29,7 +29,7 @@ from swarm.worker.volumes.sandbox import Ended, OnLine, Sandbox, printable
 # A backup has each volume by its name in VOLUMES, and each folder by its path in FOLDERS.
 VOLUMES, FOLDERS = "/volumes", "/folders"
 _RESTIC, _CACHE, _TARGET = "/.swarm/restic", "/.swarm/cache", "/.swarm/target"
-_SFTP_REPOSITORY = "sftp:node:/repository"
+_SFTP_REPOSITORY, _LOCAL_REPOSITORY = "sftp:node:/repository", "/.swarm/repository"
 _EXIT_INCOMPLETE = 3
 _CHECKED_PART = "5%"
 # restic calls a lock stale if it has this hostname and its process is gone. Each sandbox counts
@@ -37,7 +37,7 @@ _CHECKED_PART = "5%"
 _AS_PID_3 = ("sh", "-c", '"$@"; exit', "sh", _RESTIC)
 _AFTER_PID_3 = ("sh", "-c", '(:); exec "$@"', "sh", _RESTIC)
 
-_VOLUME_PATH = re.compile(rf"{VOLUMES}/([a-zA-Z0-9][a-zA-Z0-9_.-]{{0,254}})")
+_VOLUME_PATH = re.compile(rf"{VOLUMES}/([a-zA-Z0-9_][a-zA-Z0-9_.-]{{0,254}})")
 _GLOB_CHARACTER = re.compile(r"[*?[\\]")
 _BACKUP_ID = re.compile("[0-9a-f]{64}")
 _SIZES = re.compile(r"(\d{1,18})/(\d{1,18})")
@@ -73,8 +73,14 @@ class _MissingRepository(StepFailed):
     pass
 
 
-class _WrongPassword(StepFailed):
+class WrongPassword(StepFailed):
     pass
+
+
+class KeysRefused(StepFailed):
+    def __init__(self, finding: str, advice: str) -> None:
+        super().__init__(f"{finding} {advice}")
+        self.finding = finding
 
 
 class Restic:
@@ -82,6 +88,7 @@ class Restic:
 
     `pipes` lead to the node of a "node:" target. The node's id marks its locks. restic
     keeps encrypted files below the folder `cache`, which `upload`, `expire` and `check` need.
+    If the target is a `folder` of this machine, it can only be read.
     """
 
     def __init__(
@@ -90,7 +97,9 @@ class Restic:
         pipes: Pipes | None,
         node_id: str,
         cache: Path | None = None,
+        folder: Path | None = None,
     ) -> None:
+        self._folder = folder
         self._repository = repository
         self._pipes = pipes
         self._node_id = node_id
@@ -108,12 +117,12 @@ class Restic:
             await self._run("init", password=step.key)
             await self._add_password(self._repository.password, known=step.key)
             return api.StepResult(is_last_missing=bool(step.last_backup_id))
-        except _WrongPassword:
+        except WrongPassword:
             return await self._admit_key(step)
         if step.use == api.REPOSITORY_USE_BACKUP:
             try:
                 await self.check_access()
-            except _WrongPassword:
+            except WrongPassword:
                 if listed:
                     raise
                 # The attempt that created the repository was interrupted.
@@ -172,10 +181,13 @@ class Restic:
         size_by_volume: Mapping[str, VolumeSize],
         backup: api.VolumeBackup,
         progress: ReportProgress,
+        *,
+        trusts_times: bool = False,
     ) -> api.VolumeBackup:
         """Back up the folders with the time, series, hostname and part of `backup`.
 
         A file may be left out only if it has vanished, because tasks may be using the folders.
+        With `trusts_times`, a file is read only if its size or time has changed.
         """
         total_bytes = sum(size.size_bytes for size in size_by_volume.values())
         ids: list[str] = []
@@ -196,12 +208,15 @@ class Restic:
         tags += (
             f"{_size_tag(name)}={size}/{used}" for name, (size, used) in size_by_volume.items()
         )
+        if backup.cluster_id:
+            tags += (f"cluster={backup.cluster_id}", f"target={backup.target_name}")
         taken_at = datetime.fromtimestamp(backup.taken_at_ns / 1e9, UTC)
         folders = {stored_path(name): folder for name, folder in folder_by_volume.items()}
         progress("uploading", 0, total_bytes)
         # Without --force, restic would skip files by their times, which miss writes through mmap.
         ended = await self._run(
-            "backup", "--json", "--force", f"--host={backup.hostname}", f"--tag={','.join(tags)}",
+            "backup", "--json", "--ignore-inode" if trusts_times else "--force",
+            f"--host={backup.hostname}", f"--tag={','.join(tags)}",
             f"--time={taken_at:%Y-%m-%d %H:%M:%S.%f}", *folders,
             sandbox=Sandbox(read_only=folders), on_output=read_status, on_error=read_failure,
             allowed=_EXIT_INCOMPLETE,
@@ -309,6 +324,7 @@ class Restic:
             read_only={
                 **sandbox.read_only,
                 **certificates,
+                **({_LOCAL_REPOSITORY: self._folder / repository.name} if self._folder else {}),
                 **(self._pipes.read_only if self._pipes else {}),
                 _RESTIC: Path(find_program("restic")),
             },
@@ -320,7 +336,7 @@ class Restic:
                 **repository.environment,
                 "RESTIC_REPOSITORY": f"{location}/{repository.name}"
                 if location
-                else _SFTP_REPOSITORY,
+                else (_LOCAL_REPOSITORY if self._folder else _SFTP_REPOSITORY),
                 "RESTIC_PASSWORD": password or repository.password,
                 "RESTIC_CACHE_DIR": _CACHE,
                 "RESTIC_PROGRESS_FPS": "1",
@@ -348,7 +364,9 @@ class Restic:
         argv = argv if self._cache else [*argv, "--no-cache"]
         if (pipes := self._pipes) is None:
             running = sandbox.run(argv, stdin=stdin, on_output=on_output, on_error=limit_retries)
-            return await s3.while_reachable(self._repository, running)
+            return await (
+                running if self._folder else s3.while_reachable(self._repository, running)
+            )
         command = _quote_command(pipes.command("sftp"))
         ended = await sandbox.run(
             [*argv, f"--option={command}"], stdin=stdin, on_output=on_output, on_error=limit_retries
@@ -372,7 +390,7 @@ class Restic:
             return text.removeprefix("Fatal: ").rstrip(".")
 
         if quote(_WRONG_PASSWORD):
-            return _WrongPassword(
+            return WrongPassword(
                 f"The password of backup target {target} doesn't open repository {self._name}. "
                 "Add the target again, with the password that the backups were made with."
             )
@@ -390,9 +408,10 @@ class Restic:
                 "node's certificates, or set SSL_CERT_FILE for swarmd."
             )
         if reason := quote(_DENIED):
-            return StepFailed(
-                f"Backup target {target} refuses access ({reason}). Check the rights of its keys, "
-                f"or replace them with `swarmctl backup-target update --env-file FILE {target}`."
+            return KeysRefused(
+                f"Backup target {target} refuses access ({reason}).",
+                "Check the rights of its keys, or replace them with `swarmctl backup-target update "
+                f"--env-file FILE {target}`.",
             )
         if quote(_MISSING):
             return _MissingRepository(f"Repository {self._name} doesn't exist.")
@@ -503,6 +522,8 @@ def _parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
             series=printable(series.encode())[:_TEXT_LENGTH_MAX],
             hostname=printable(shown.get("hostname", "").encode())[:_TEXT_LENGTH_MAX],
             part=_parse_part(value_by_tag),
+            cluster_id=printable(value_by_tag.get("cluster", "").encode())[:_TEXT_LENGTH_MAX],
+            target_name=printable(value_by_tag.get("target", "").encode())[:_TEXT_LENGTH_MAX],
         )
     except ValueError:
         return None

@@ -62,6 +62,11 @@ async def back_up_state(
     async with open_restic(step.repository) as restic:
         prepared = await restic.prepare_repository(prepare)
     if prepared.error:
+        prepared.error = (
+            f"Repository {repository.target_name}/{repository.name} may have been swapped, or was "
+            "made with another password. Put the right one back, or move this one away so that the "
+            "next backup creates a new one."
+        )
         return prepared
     async with open_restic(repository) as restic, images.store.scratch_dir() as folder:
         backup = api.VolumeBackup(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
+from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -19,6 +19,7 @@ from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.limits import ERROR_LENGTH_MAX
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
+from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.port import Runtime
 from swarm.worker.volumes import rsync
 from swarm.worker.volumes.folders import Folders
@@ -42,8 +43,7 @@ class StepDependencies:
     node_id: str
     hostname: str
     bundle: Callable[[], NodeBundle]
-    # This gets an image, given its reference and its registry credentials.
-    fetch_image: Callable[[str, str], Awaitable[None]]
+    images: NodeImages
     deliver: Callable[[events.Event], None]
     # This folder has all of swarmd's state, including its keys.
     state: Path
@@ -150,6 +150,8 @@ class Steps:
                     return await restic.prepare_repository(step.prepare_repository)
             case "back_up":
                 return await self._back_up(step, progress)
+            case "back_up_state":
+                return await self._back_up_state(step, progress)
             case "download":
                 await self._download(step, progress)
             case "serve_repository" | "receive":
@@ -157,7 +159,7 @@ class Steps:
             case "fetch_images":
                 progress("fetching images", 0, 0)
                 for image, registry_auth in step.fetch_images.images.items():
-                    await self._node.fetch_image(image, registry_auth)
+                    await self._node.images.fetch_image(image, registry_auth)
             case "send":
                 await rsync.send(step, self.folders, self._node.bundle(), progress)
             case "copy":
@@ -192,6 +194,17 @@ class Steps:
             return await back_up(
                 step.back_up, restic, volumes, work, node.runtime, node.hostname, progress, gate
             )
+
+    async def _back_up_state(
+        self, step: api.VolumeStep, progress: ReportProgress
+    ) -> api.StepResult:
+        from swarm.worker.volumes.state import back_up_state
+
+        node, work = self._node, await self.folders.make_work_folder(step.transfer_id)
+        open_restic = partial(self._open_restic, cache=work)
+        return await back_up_state(
+            step.back_up_state, open_restic, node.images, node.bundle(), node.hostname, progress
+        )
 
     async def _copy(self, step: api.VolumeStep, progress: ReportProgress) -> None:
         from swarm.worker.volumes.local_copy import copy_data

@@ -49,7 +49,7 @@ def test_state_returns_from_a_folder_but_not_from_a_forgery(tmp_path: Path) -> N
         restore = "cluster restore --password-file /pw"
         assert "doesn't open" in n1.swarmctl(f"{restore} /srv/forged 2>&1 || true")
         print(n1.swarmctl(f"{restore} --volumes /srv/saved"))
-        assert (find_folder(lab, "files") / "file").read_text() == "data"
+        assert n1.swarmctl("exec web.1 busybox cat /data/file") == "data"
 
         n1.swarmctl("leave --force")
         n1.shell(f"rm -r {STATE}/node/worker")

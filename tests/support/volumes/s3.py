@@ -37,7 +37,7 @@ class S3:
     """
 
     def __init__(self, outside: Node, folder: Path) -> None:
-        require("restic")
+        require("restic", "openssl")
         self.folder = folder
         self.location = f"s3:http://{outside.address}:{_PORT}/backups"
         self._outside = outside
@@ -110,10 +110,8 @@ class S3:
     def digest_objects(self, folder: str = "/buckets/backups") -> dict[str, str]:
         """Return the SHA-256 of each object in the bucket by its path, as the filer serves them."""
         filer = f"http://{self._outside.address}:8888"
-        curl = "curl -sf --noproxy '*'"
-        listed = self._outside.run(
-            f"{curl} -H 'Accept: application/json' {filer}{folder}/?limit=9999"
-        )
+        curl = "curl -sf --noproxy '*' -H 'Accept: application/json'"
+        listed = self._outside.run(f"{curl} {filer}{folder}/?limit=9999")
         digest_by_path: dict[str, str] = {}
         for entry in json.loads(listed)["Entries"] or ():
             path = entry["FullPath"]
