@@ -29,7 +29,7 @@ from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
 from swarm.model.schedules import is_scheduled
 from swarm.model.transfers import NODE_SCHEME
-from swarm.model.units import join_names
+from swarm.model.units import join_names, truncate_id
 
 _CHUNK_BYTES = 256 << 10
 _NO_IMAGES = docker_bool_option("--no-images", help="Leave out the images")
@@ -244,7 +244,8 @@ def _describe_restore(answer: api.RestoreResponse) -> None:
     else:
         origin = f"revision {answer.store_version}"
         if answer.HasField("backup"):
-            origin = f"backup {answer.backup.id[:8]}, taken {time_ago(answer.backup.taken_at_ns)}"
+            age = time_ago(answer.backup.taken_at_ns).lower()
+            origin = f"backup {truncate_id(answer.backup.id)}, taken {age}"
         click.echo(
             f"Restored swarm {answer.cluster_id} from {origin}: {contents}.\n"
             f"This node ({answer.node_id}) is now its only manager, at {answer.join_address}."

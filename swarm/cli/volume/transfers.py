@@ -161,6 +161,8 @@ def describe_result(view: api.TransferView) -> str:
         return f"Moved {names} from {view.hostname} to {view.to_hostname}."
     if transfer.kind == api.TRANSFER_KIND_RESTORE:
         return f"Restored {names} on {view.to_hostname}."
+    if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
+        names = "the cluster's state and images"
     size = _describe_size(transfer.backup.size_bytes)
     text = f"Backed up {names}{size} to {view.target_name}/{transfer.repository}"
     if transfer.set_id:  # Users need only the id and the pause of the whole set.

@@ -24,7 +24,7 @@ from swarm.model.cron import format_time
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
 from swarm.model.transfers import NODE_SCHEME
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import NS_PER_SECOND, truncate_id
 
 _LISTED_MAX = 20  # gRPC drops a long error.
 
@@ -80,8 +80,8 @@ def choose_backup(found: Sequence[api.VolumeBackup], reference: str) -> api.Volu
         reason = "Two copies of the cluster have made backups during the same time."
     latest = {(backup.cluster_id, backup.series): backup for backup in found}
     lines = (
-        f"  {one.id[:8]}  {format_time(one.taken_at_ns, 'UTC')}  cluster {one.cluster_id} on "
-        f"{one.hostname}"
+        f"  {truncate_id(one.id)}  {format_time(one.taken_at_ns, 'UTC')}  "
+        f"cluster {one.cluster_id} on {one.hostname}"
         for one in sorted(latest.values(), key=lambda one: one.taken_at_ns)[-_LISTED_MAX:]
     )
     advice = "Add an ID to the command. These are the latest backups of each series:"
@@ -150,8 +150,8 @@ def new_cluster(
     else:
         manager = changed_by_id[node.id] = copy_with(known)
         manager.role = manager.spec.role = api.NODE_ROLE_MANAGER
-    changed = [cluster, *changed_by_id.values(), *_stop_unstarted(store)]
-    changed += _relocate_target(store, restore.target, node) if restore.target else ()
+    targets = _relocate_target(store, restore.target, node) if restore.target else ()
+    changed = [cluster, *changed_by_id.values(), *_stop_unstarted(store), *targets]
     transaction.changes.extend(map(replacement_of, changed))
     # A transfer may have gone on after this state was saved. Its steps could now undo newer data.
     transaction.changes.extend(

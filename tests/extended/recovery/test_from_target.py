@@ -20,6 +20,10 @@ pytestmark = [needs_copy_programs, pytest.mark.timeout(600)]
 
 STACKS = ("blog", "shop")
 SOCKET = "/run/swarm/swarmd.sock"
+TAKE_LEASE = (
+    "curl -s --unix-socket /run/swarm/docker-certificates.sock http://docker/configs/create "
+    """--json '{"Name": "certificates.lease", "Data": "YQ=="}'"""
+)
 # Each job tells the outside machine where it runs.
 COMPOSE_FILE = """
 x-job: &job
@@ -135,10 +139,13 @@ def test_applications_return_in_a_rehearsal_and_after_a_loss(tmp_path: Path) -> 
         before = s3.digest_objects()
         assert "/buckets/backups/_cluster/config" in before
         start_node(spare, s3, "reader")
-        assert "your services do run here" in run(spare, find_command("--rehearse"))
+        output = run(spare, find_command("--rehearse"))
+        assert "your services do run here" in output
+        assert "off first" not in output
         runs = outside.read_log("jobs").count("blog_mailer@n")
         check_stacks(spare)
         assert "Rehearsal: true" in run(spare, "swarmctl info")
+        assert "orders no certificates" in run(spare, TAKE_LEASE)
         assert "rehearsal" in run(spare, "! swarmctl cluster backup")
         until(lambda: outside.read_log("jobs").count("blog_mailer@n") > runs, 2 * WAIT_S, "a run")
         assert "spare" not in run(n1, "swarmctl node ls")

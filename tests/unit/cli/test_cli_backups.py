@@ -306,3 +306,23 @@ def test_drill_with_a_restore_fails_only_if_strict(
     request.getfixturevalue("manager")
     shown = request.getfixturevalue("swarmctl")("drill", *flags)
     assert (shown.code, shown.out.splitlines()[1]) == (code, "n2     needs a restore   Why.")
+
+
+def test_cluster_backup_continues_after_a_failure(answers, manager, swarmctl):
+    planned = {"planned_target": "offsite", "node_id": "w1"}
+    answers["ListCoverage"] = api.ListCoverageResponse(
+        coverage=[
+            api.Coverage(name="blog_db", stack="blog", **planned),
+            api.Coverage(name="mail", **planned),
+            api.Coverage(name="cache", is_excluded=True),
+            api.Coverage(planned_target="offsite"),
+        ]
+    )
+    answers.set_parts(part_of(BACKUP, "db", error="Full."))
+    shown = swarmctl("cluster", "backup")
+    assert (shown.code, "stack blog: " in shown.err) == (1, True)
+    assert [(one.kind, one.stack or one.volume) for one in answers.started] == [
+        (BACKUP, "blog"),
+        (BACKUP, "mail"),
+        (api.TRANSFER_KIND_STATE_BACKUP, ""),
+    ]

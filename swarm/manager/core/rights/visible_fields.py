@@ -95,7 +95,8 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",
     api.BackupTarget: "id meta name is_default",
     api.ClusterView: "cluster managers nodes leader_node_id",
-    api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network",
+    api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network "
+    "is_rehearsal",
     api.NodeView: "node manager volumes_to_move",
     api.Node: "id meta spec description status role certificate_pem number",
     api.NodeDescription: "hostname platform resources engine images volumes data_path port_faults "
