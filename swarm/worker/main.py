@@ -261,7 +261,7 @@ class Process:
         self._choice = choice
         reason = _runtime_reason(config.runtime, choice)
         self._events.write_event(event="runtime", name=runtime.name, reason=reason)
-        folders = Folders(runtime, self._identity, state)
+        folders = Folders(runtime, self._identity, state.parent)
         await folders.finish_installs()
         volumes = await runtime.volumes.on_disk()
         core = AgentCore(
@@ -374,7 +374,6 @@ class Process:
             bundle=lambda: self._bundle,
             images=images,
             deliver=self._deliver_event,
-            state=Path(self._config.state_dir).parent,
         )
         return Steps(dependencies)
 

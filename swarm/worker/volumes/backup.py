@@ -21,6 +21,7 @@ from swarm.model.volumes import describe_volume
 from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.port import ExecOptions, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.gate import Gate
+from swarm.worker.volumes.live import LiveUploads, upload_live
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import measure_volume
 from swarm.worker.volumes.places import find_top
@@ -47,11 +48,12 @@ async def back_up(
     hostname: str,
     progress: ReportProgress,
     gate: Gate,
+    live_uploads: LiveUploads,
 ) -> api.StepResult:
     """Take a snapshot below `work`, upload it, and expire old backups. Raise StepFailed."""
     warnings: list[str] = []
     # No task is paused for a backup that can't be uploaded.
-    await restic.check_access()
+    stored_ids = {stored.backup.id for stored in await restic.list_stored()}
     async with _temporary_path(work / "snapshot") as into, AsyncExitStack() as commands:
         await commands.enter_async_context(_run_commands(step, runtime, warnings, progress))
         if step.max_pause_ns:
@@ -73,8 +75,13 @@ async def back_up(
             backup.part.CopyFrom(step.part)
             backup.part.is_together = snapshot.is_together
         folders = snapshot.folder_by_volume
-        size_by_volume = {name: await measure_volume(folder) for name, folder in folders.items()}
-        backup = await restic.upload(folders, size_by_volume, backup, progress)
+        if step.max_pause_ns:
+            sizes = {name: await measure_volume(folder) for name, folder in folders.items()}
+            backup = await restic.upload(folders, sizes, backup, progress)
+        else:
+            # With each check, all files are read again.
+            parent_ids = () if step.check or step.check_all else stored_ids
+            backup = await upload_live(restic, folders, backup, live_uploads, parent_ids, progress)
     result = await expire_and_check(step, restic, backup, progress)
     result.paused_ns = snapshot.paused_ns
     result.warning = " ".join([*warnings, result.warning]).strip()

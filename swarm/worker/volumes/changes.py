@@ -37,20 +37,25 @@ def main() -> None:
     """Measure the volume or list its changes, and print numbers. The arguments are flags."""
     flags = sys.argv[1:]
     try:
-        numbers = _measure() if "measure" in flags else [_list_changes(flags)]
+        numbers = _measure(*map(int, flags[1:])) if "measure" in flags else [_list_changes(flags)]
     except OSError as error:
         sys.exit(str(error))
     sys.stdout.writelines(f"{number}\n" for number in numbers)
 
 
-def _measure() -> list[int]:
-    """Return the total size of the files, and the disk space that they use."""
-    size_bytes = used_bytes = 0
+def _measure(from_ns: int, to_ns: int) -> list[int]:
+    """Return the total size of the files, the disk space that they use, and a number of files.
+
+    These files were last changed in about this period, or are on another file system.
+    """
+    size_bytes = used_bytes = unsettled = 0
+    device = os.stat(VOLUME).st_dev
     for _, found in _walk_files(is_live=True):
+        unsettled += from_ns - _RECENT_NS <= found.st_ctime_ns <= to_ns or found.st_dev != device
         links = max(found.st_nlink, 1)
         size_bytes += found.st_size // links
         used_bytes += found.st_blocks * 512 // links
-    return [size_bytes, used_bytes]
+    return [size_bytes, used_bytes, unsettled]
 
 
 def _list_changes(flags: list[str]) -> int:

@@ -23,6 +23,12 @@ class VolumeSize(NamedTuple):
     used_bytes: int = 0
 
 
+class Survey(NamedTuple):
+    size: VolumeSize
+    # True if the files' ctimes show every write, and none is from the period in question.
+    is_settled: bool
+
+
 async def list_changes(volume: Path, work: Path, *, is_last: bool, copy: Path | None = None) -> int:
     """List the regular files that may have changed since `finish_pass`, and return their size.
 
@@ -30,8 +36,8 @@ async def list_changes(volume: Path, work: Path, *, is_last: bool, copy: Path | 
     with NUL. If `is_last` is True, no task may write to the volume. If `copy` is given, the listed
     files in that folder are brought up to date or deleted.
     """
-    kind = await asyncio.to_thread(lambda: file_system_type(volume.resolve()))
-    flags = {"trust-ctime": kind in _EXACT_CTIME, "last": is_last, "update-copy": bool(copy)}
+    is_exact = await asyncio.to_thread(_has_exact_ctime, volume)
+    flags = {"trust-ctime": is_exact, "last": is_last, "update-copy": bool(copy)}
     sandbox = Sandbox(
         read_only={changes.VOLUME: volume},
         writable={changes.WORK: work} | ({changes.COPY: copy} if copy else {}),
@@ -42,7 +48,18 @@ async def list_changes(volume: Path, work: Path, *, is_last: bool, copy: Path | 
 
 
 async def measure_volume(volume: Path) -> VolumeSize:
-    return VolumeSize(*await _run_changes(Sandbox({changes.VOLUME: volume}), "measure"))
+    return (await survey_volume(volume, 0, 0)).size
+
+
+async def survey_volume(volume: Path, from_ns: int, to_ns: int) -> Survey:
+    sandbox = Sandbox({changes.VOLUME: volume})
+    *size, unsettled = await _run_changes(sandbox, "measure", str(from_ns), str(to_ns))
+    is_exact = await asyncio.to_thread(_has_exact_ctime, volume)
+    return Survey(VolumeSize(*size), is_exact and not unsettled)
+
+
+def _has_exact_ctime(volume: Path) -> bool:
+    return file_system_type(volume.resolve()) in _EXACT_CTIME
 
 
 async def _run_changes(sandbox: Sandbox, *flags: str) -> list[int]:

@@ -154,7 +154,7 @@ class Restic:
     async def read_backups(self, *, create: bool = False) -> list[api.VolumeBackup]:
         """Return the backups, oldest first. A missing repository has none."""
         try:
-            found = await self._list_backups()
+            found = await self.list_stored()
         except _MissingRepository:
             if create:
                 await self._run("init")
@@ -166,7 +166,7 @@ class Restic:
         await self._run("forget", "--prune", *filter(_BACKUP_ID.fullmatch, backup_ids))
 
     async def find_backup(self, backup_id: str) -> StoredBackup:
-        for stored in await self._list_backups(backup_id):
+        for stored in await self.list_stored(backup_id):
             if stored.backup.id.startswith(backup_id):
                 return stored
         raise StepFailed(f"Repository {self._name} has no backup {backup_id[:8]}.")
@@ -182,12 +182,13 @@ class Restic:
         backup: api.VolumeBackup,
         progress: ReportProgress,
         *,
-        trusts_times: bool = False,
+        reading: str = "--force",
     ) -> api.VolumeBackup:
         """Back up the folders with the time, series, hostname and part of `backup`.
 
         A file may be left out only if it has vanished, because tasks may be using the folders.
-        With `trusts_times`, a file is read only if its size or time has changed.
+        `reading` is restic's flag for which files to read. By default it reads all, because their
+        times miss writes through mmap.
         """
         total_bytes = sum(size.size_bytes for size in size_by_volume.values())
         ids: list[str] = []
@@ -213,10 +214,8 @@ class Restic:
         taken_at = datetime.fromtimestamp(backup.taken_at_ns / 1e9, UTC)
         folders = {stored_path(name): folder for name, folder in folder_by_volume.items()}
         progress("uploading", 0, total_bytes)
-        # Without --force, restic would skip files by their times, which miss writes through mmap.
         ended = await self._run(
-            "backup", "--json", "--ignore-inode" if trusts_times else "--force",
-            f"--host={backup.hostname}", f"--tag={','.join(tags)}",
+            "backup", "--json", reading, f"--host={backup.hostname}", f"--tag={','.join(tags)}",
             f"--time={taken_at:%Y-%m-%d %H:%M:%S.%f}", *folders,
             sandbox=Sandbox(read_only=folders), on_output=read_status, on_error=read_failure,
             allowed=_EXIT_INCOMPLETE,
@@ -272,7 +271,8 @@ class Restic:
             sandbox=Sandbox(writable={_TARGET: target}, fills=[target]),
         )  # fmt: skip
 
-    async def _list_backups(self, *ids: str) -> list[StoredBackup]:
+    async def list_stored(self, *ids: str) -> list[StoredBackup]:
+        """Return these backups or all, oldest first. A missing repository is an error."""
         found = filter(None, await self._list_snapshots(*ids))
         return sorted(found, key=lambda stored: stored.backup.taken_at_ns)
 

@@ -82,7 +82,7 @@ async def back_up_state(
         warning = await _link_images(images, saved.image_ids, Layout(folder / IMAGES))
         sizes = {STATE_REPOSITORY: await measure_volume(folder)}
         backup = await restic.upload(
-            {STATE_REPOSITORY: folder}, sizes, backup, progress, trusts_times=True
+            {STATE_REPOSITORY: folder}, sizes, backup, progress, reading="--ignore-inode"
         )
         result = await expire_and_check(step, restic, backup, progress)
     result.is_last_missing = prepared.is_last_missing

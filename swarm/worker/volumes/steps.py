@@ -29,6 +29,7 @@ from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.receiving import Receiver
 
 if TYPE_CHECKING:
+    from swarm.worker.volumes.live import LiveUploads
     from swarm.worker.volumes.restic import Restic
 
 log = logging.getLogger(__name__)
@@ -45,8 +46,6 @@ class StepDependencies:
     bundle: Callable[[], NodeBundle]
     images: NodeImages
     deliver: Callable[[events.Event], None]
-    # This folder has all of swarmd's state, including its keys.
-    state: Path
 
 
 class Steps:
@@ -60,6 +59,7 @@ class Steps:
         self._task_by_step_id: dict[str, asyncio.Task[None]] = {}
         self._progress_by_step_id: dict[str, api.TransferProgress] = {}
         self._gate_by_step_id: dict[str, Gate] = {}
+        self._live_uploads: LiveUploads = {}
         # This is None until the managers have said which transfers exist.
         self._transfer_ids: Collection[str] | None = None
         self._deleting = asyncio.Lock()
@@ -192,8 +192,9 @@ class Steps:
         work = await self.folders.make_work_folder(step.transfer_id)
         async with self._open_restic(step.back_up.repository, work) as restic:
             return await back_up(
-                step.back_up, restic, volumes, work, node.runtime, node.hostname, progress, gate
-            )
+                step.back_up, restic, volumes, work, node.runtime, node.hostname, progress, gate,
+                self._live_uploads,
+            )  # fmt: skip
 
     async def _back_up_state(
         self, step: api.VolumeStep, progress: ReportProgress

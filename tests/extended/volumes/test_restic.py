@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import mmap
 import os
 import secrets
 import signal
@@ -24,7 +25,8 @@ from swarm import api
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import VolumeSize
-from tests.support.disks import mount_tmpfs
+from swarm.worker.volumes.restic import Restic
+from tests.support.disks import mount_image, mount_tmpfs
 from tests.support.needs import TRANSFERS, needs
 from tests.support.task_runs import make_run
 from tests.support.volumes.odd_files import MIB, describe_tree, odd_files
@@ -133,6 +135,38 @@ async def test_live_read_succeeds_while_files_vanish(steps: Steps, volumes: dict
         finally:
             writer.kill()
     assert len(await list_ids(steps)) == 3
+
+
+async def test_live_read_skips_only_unchanged_files(steps: Steps, monkeypatch: pytest.MonkeyPatch):
+    run, reads_all = Restic._run, list[bool]()
+
+    async def run_and_write(restic: Restic, *arguments: str, **options: Any) -> Any:
+        is_upload, is_second = arguments[0] == "backup", len(reads_all) == 1
+        if is_upload:
+            reads_all.append("--force" in arguments)
+        if is_upload and is_second:
+            mapped[0] += 1
+        ended = await run(restic, *arguments, **options)
+        if is_upload and is_second:
+            mapped[0] += 1  # The page is dirty already, so the ctime stays as restic has seen it.
+        return ended
+
+    async def back_up() -> None:
+        backup = (await steps.back_up({"data": volume}, max_pause_ns=0)).backup
+        await steps.download(backup, "data", steps.folder / "staging")
+        assert (steps.folder / "staging/mapped").read_bytes() == mapped[:] or len(reads_all) == 2
+
+    monkeypatch.setattr(Restic, "_run", run_and_write)
+    with mount_image(steps.folder / "disk", "ext4") as volume:
+        (volume / "mapped").write_bytes(bytes(4096))
+        with (volume / "mapped").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+            mapped[0] += 1
+            await asyncio.sleep(2.1)  # A ctime is trusted only once it is 2 s old.
+            for _ in range(3):
+                await back_up()
+            mapped[0] += 1
+            await back_up()
+    assert reads_all == [True, False, True, False]
 
 
 async def test_own_stale_lock_is_removed_and_no_other(steps: Steps, volumes: dict[str, Path]):

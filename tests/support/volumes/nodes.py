@@ -46,7 +46,7 @@ class StepNode:
         self.steps = Steps(
             StepDependencies(
                 self.runtime, self.folders, self.backups, self.id, folder.name, lambda: self.bundle,
-                self.images, self._on_event, folder,
+                self.images, self._on_event,
             )
         )  # fmt: skip
         self.guard = Guard("cluster", lambda: self.bundle)

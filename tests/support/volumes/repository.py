@@ -17,6 +17,7 @@ from swarm.host.sockets.unix_path import short_path
 from swarm.worker.runtime.port import Runtime
 from swarm.worker.volumes import backup
 from swarm.worker.volumes.gate import Gate
+from swarm.worker.volumes.live import LiveUploads
 from swarm.worker.volumes.pipe import SOCKETS, Pipes
 from swarm.worker.volumes.restic import Restic
 from swarm.worker.volumes.sandbox import Sandbox
@@ -34,6 +35,7 @@ class Steps:
         self.repository = repository
         self.activities: list[str] = []
         self._pipes = pipes
+        self._uploads: LiveUploads = {}
         (folder / "work").mkdir()
 
     def open_restic(self, password: str = KEY, node_id: str = "n1") -> Restic:
@@ -51,7 +53,15 @@ class Steps:
         step = api.BackUpStep(**{"series": "one", "max_pause_ns": 60 * 10**9, **fields})
         restic, work = self.open_restic(), self.folder / "work"
         return await backup.back_up(
-            step, restic, volumes, work, runtime or FakeRuntime(), "host", self._record, Gate()
+            step,
+            restic,
+            volumes,
+            work,
+            runtime or FakeRuntime(),
+            "host",
+            self._record,
+            Gate(),
+            self._uploads,
         )
 
     async def download(self, stored: api.VolumeBackup, source: str, staging: Path) -> None:

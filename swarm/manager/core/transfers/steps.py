@@ -273,5 +273,7 @@ class _Steps:
         mount = next(filter(None, mounts), api.Mount())
         # Other options may have a password, and a volume that moves has none.
         is_restore = self.transfer.kind == api.TRANSFER_KIND_RESTORE
-        options = mount.volume_options if is_restore and binds_folder(mount.volume_options) else {}
+        options = (
+            mount.volume_options if is_restore and binds_folder(mount.volume_options) else None
+        )
         return api.VolumeLabels(labels=mount.volume_labels, options=options)
