@@ -67,6 +67,7 @@ NEEDS = {
     # Playwright's copy of Node.js is linked against this library.
     "libatomic": Need("libatomic1", is_met=lambda: bool(ctypes.util.find_library("atomic"))),
     "make": Need("make"),
+    "mariadb": Need("mariadb-server", is_met=Path("/usr/sbin/mariadbd").exists),
     "mkfs.ext4": Need("e2fsprogs"),
     "mkfs.xfs": Need("xfsprogs"),
     "mount": Need("mount"),

@@ -123,7 +123,7 @@ class BackupTargetMethods(ControlRequests):
         target, repository = subject.find_origin(request.origin)
         found = await self._read_repository(target, repository)
         backups = [one for one in found if not request.volume or subject.source_in(one)]
-        living = series.list_living_series(self.store, repository)
+        living = series.list_living_series(self.store, repository, found)
         for backup in backups:
             backup.volumes[:] = [alias_of(self.store, name) for name in backup.volumes]
             backup.has_series_ended = backup.series not in living

@@ -10,13 +10,15 @@ from swarm.manager.core.transfers.obstacles import REHEARSAL
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict, has_ended
 
 
-def list_living_series(view: View, repository: str) -> set[str]:
-    """Return the series that have the latest backup of some data, in any target."""
+def list_living_series(view: View, repository: str, found: Sequence[api.VolumeBackup]) -> set[str]:
+    """Return the series that have some data's latest backup, or a stack's latest whole one."""
     rows = (row for row in view.rows(api.VolumeRecord) if not row.abandoned)
     statuses = [row.backup for row in rows if row.backup.repository == repository]
     if repository == STATE_REPOSITORY:
         statuses = [row.state_backup for row in view.rows(api.BackupTarget)]
-    return {status.last.series for status in statuses if status.HasField("last")}
+    whole_ids = {status.whole_set_id for status in statuses} - {""}
+    latest = (status.last for status in statuses if status.HasField("last"))
+    return {one.series for one in (*latest, *(b for b in found if b.part.set_id in whole_ids))}
 
 
 def choose_pruned(
@@ -32,7 +34,7 @@ def choose_pruned(
     for row in view.find(api.Transfer, by_repository, (target.id, repository)):
         if not has_ended(row):
             raise FailedPrecondition(describe_conflict(row))
-    present, living = {one.series for one in found}, list_living_series(view, repository)
+    present, living = {one.series for one in found}, list_living_series(view, repository, found)
     chosen = set[str]() if request.series else present - living
     for prefix in request.series:
         fitting = {series for series in present if series.startswith(prefix)}

@@ -287,6 +287,9 @@ def test_only_ended_series_are_pruned(blog) -> None:
     old = row_of(blog, blog.back_up()).backup
     blog.begin_restore()
     blog.work()
+    begin(blog, "backup", "g_data")
+    blog.work()
+    assert old.series in series.list_living_series(blog.store, "g_db", [old]), "it is whole"
     new = row_of(blog, blog.back_up()).backup
     origin, request = (
         (blog.store.get(api.BackupTarget, "offsite"), "g_db"),
