@@ -9,6 +9,7 @@ import click
 from swarm import api
 from swarm.cli.compose.deploy import await_deployment, print_changes
 from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
@@ -98,6 +99,7 @@ def rollback(
         print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
+    print_warnings(answer.warnings)
     warn_of_unused_timeout(wait_timeout, detach=detach)
     if not detach:
         await_deployment(

@@ -6,7 +6,7 @@ import click
 
 from swarm import api
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, act_on_each
+from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.node.stolen import remove_stolen
@@ -21,7 +21,7 @@ from swarm.cli.service.plan import ask_to_abandon, print_plan
     help="Remove one or more nodes from the swarm",
 )
 @docker_bool_option("--force", "-f", help="Force remove a node from the swarm")
-@docker_bool_option("--abandon-volumes", help="Let services start without the data on the node")
+@docker_bool_option("--abandon-volumes", help="Give up the volumes and backups on the node")
 @docker_bool_option(
     "--stolen", help="Also replace the keys that the node knew, and list its secrets"
 )
@@ -51,6 +51,8 @@ def rm(
         change = removal_of(reference)
         abandons = abandon_volumes or ask_to_abandon(client, change, "--abandon-volumes")
         client.nodes.remove(change.remove_node.reference, force=force, abandon_volumes=abandons)
+        if abandon_volumes:
+            print_warnings([f"Switch {reference} off, because its containers may still run."])
 
     if plan:
         answer = client.cluster.plan([removal_of(reference) for reference in nodes])

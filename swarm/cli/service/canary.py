@@ -9,6 +9,7 @@ import click
 from swarm import api
 from swarm.cli.compose.deploy import await_deployment, print_changes
 from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.plan import show_plan
@@ -66,6 +67,7 @@ def _end_canaries(
         print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
+    print_warnings(answer.warnings)
     change_flags.warn_of_unused_timeout(timeout_ns, detach=flags["detach"])
     if flags["detach"]:
         return None

@@ -58,8 +58,10 @@ def ask_to_abandon(client: Client, change: api.PlannedChange, flag: str) -> bool
     """
     if not sys.stdin.isatty():
         return False
-    lost = [one.description for one in client.cluster.plan([change]).volumes if one.abandoned]
+    plan = client.cluster.plan([change])
+    lost = [one.description for one in plan.volumes if one.abandoned]
     if lost:
+        print_warnings(plan.warnings)
         warning = "\n  ".join(["Services will run without this data:", *lost])
         advice = "To use a backup instead, answer no and run `swarmctl volume restore`."
         require_consent(f"{warning}\n{advice}", flag)

@@ -54,7 +54,7 @@ class StackMethods(ControlRequests):
 
         warnings = await self.change_services(caller, request.request_id, build)
         if answers:
-            answers[-1].notes.extend(warnings)
+            answers[-1].warnings.extend(warnings)
             return answers[-1]
         # The client has retried a rollback that had already succeeded.
         newest = releases.require_releases(self.store, request.name)[-1]
@@ -79,7 +79,7 @@ class StackMethods(ControlRequests):
 
         warnings = await self.change_services(caller, request.request_id, build)
         if answers:
-            answers[-1].notes.extend(warnings)
+            answers[-1].warnings.extend(warnings)
             return answers[-1]
         # The client has retried a request that had already succeeded.
         rows = canaries.services_named(self.store, request)

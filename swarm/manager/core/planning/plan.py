@@ -160,6 +160,10 @@ def _apply_change(
             node_id = resolve.node(store, change.remove_node.reference).id
             force = change.remove_node.force
             transaction = node.remove(store, node_id, force, _WHO, abandon_volumes=True)
+            objects.warnings += [
+                f"The backups in the target {name} are lost with the node."
+                for name in node.find_targets(store, node_id)
+            ]
         case "choose_volumes":
             asked = copy_with(change.choose_volumes, force=True)
             transaction = volume_choices.choose(store, asked, _WHO)

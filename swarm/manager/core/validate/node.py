@@ -107,7 +107,7 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
     backups = (
         f"The backups in the target {target} stay on {name}. Add another target before you remove "
         "the node."
-        for target in _find_targets(view, node.id)
+        for target in find_targets(view, node.id)
     )
     return [*warnings.values(), *backups]
 
@@ -154,7 +154,7 @@ def remove(
         if saved := [row.name for row in data if has_backup(view, row)]:
             restore = f"swarmctl volume restore {alias_of(view, saved[0])}"
             advice = f"If the machine is lost, switch it off and run `{restore}` first."
-        if targets := _find_targets(view, node_id):
+        if targets := find_targets(view, node_id):
             advice += f" It also stores the backups of the target {targets[0]}."
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "
@@ -162,7 +162,7 @@ def remove(
             "the machine off and run "
             f"`swarmctl node rm --abandon-volumes {records.unique_name(view, node)}`."
         )
-    for target in () if abandon_volumes else _find_targets(view, node_id):
+    for target in () if abandon_volumes else find_targets(view, node_id):
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} stores the backups of the target {target}, and the volumes "
             "would have none. Back them up to another target, and then run `swarmctl backup-target "
@@ -177,7 +177,8 @@ def abandon_data(view: View, node_id: str) -> list[api.Change]:
     return [replacement_of(copy_with(row, abandoned=True)) for row in _find_data(view, node_id)]
 
 
-def _find_targets(view: View, node_id: str) -> list[str]:
+def find_targets(view: View, node_id: str) -> list[str]:
+    """Return the names of the backup targets that the node stores."""
     return sorted(row.name for row in view.rows(api.BackupTarget) if row.node_id == node_id)
 
 
