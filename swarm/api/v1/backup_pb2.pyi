@@ -396,8 +396,8 @@ class BackupStatus(_message.Message):
     incarnation: _builtins.int
     """The cluster's incarnation at `last`. A restored cluster continues no series."""
     first_at_ns: _builtins.int
-    """The time of the first backup, or 0 once the volume was restored. Earlier backups are of other
-    data.
+    """The time of the first backup. Earlier backups are of other data. It is 0 once `last` is of
+    data that a user has restored.
     """
     damage: _builtins.str
     """Says why the repository is in doubt. It stays until a check of all its data has passed."""

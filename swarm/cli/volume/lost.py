@@ -83,8 +83,7 @@ class _Recovery:
             listed = self.client.volumes.list_backups(api.ListBackupsRequest(stack=stack))
             if any(one.is_whole for one in listed.stack_backups):
                 request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=stack)
-                parts = self._restore(request)
-                print_warnings(_warn_of_newer(own, parts))
+                self._restore(request)
 
     def restore_groups(self) -> None:
         while data := next((one for one in self.lost if not _is_left_out(one)), None):
@@ -116,14 +115,13 @@ class _Recovery:
             self.errors.append(f"{subject}: {error.reason}")
             self.lost = [one for one in self.lost if one not in data]
 
-    def _restore(self, request: api.CreateTransferRequest) -> Sequence[api.TransferView]:
+    def _restore(self, request: api.CreateTransferRequest) -> None:
         parts = self.client.transfers.create_set(request)
         click.echo(transfers.describe_restore(parts))
         print_warnings(list_warnings(parts))
         parts = transfers.follow_parts(self.client, parts, quiet=self.quiet)
         check_succeeded(*parts)
         self._record(parts)
-        return parts
 
     def _record(self, parts: Sequence[api.TransferView]) -> None:
         for view in parts:
@@ -131,20 +129,6 @@ class _Recovery:
             self.lost = [one for one in self.lost if (one.name, one.node_id) not in restored]
             self.services += view.services
             click.echo(transfers.describe_result(view))
-
-
-def _warn_of_newer(lost: Sequence[api.Coverage], parts: Sequence[api.TransferView]) -> list[str]:
-    taken_at_ns = {
-        name: view.transfer.backup.taken_at_ns for view in parts for name in view.transfer.volumes
-    }
-    ids = {view.transfer.backup.id for view in parts}
-    return [
-        f"{one.alias} has a newer backup, which may not fit the stack's other volumes. See "
-        f"`swarmctl volume backups {one.alias}`."
-        for one in lost
-        if one.name in taken_at_ns and one.last.id not in ids
-        if one.last.taken_at_ns > taken_at_ns[one.name]
-    ]
 
 
 def _is_left_out(data: api.Coverage) -> bool:

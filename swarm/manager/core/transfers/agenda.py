@@ -115,12 +115,13 @@ class Agenda(Controller):
     def run_pass(self, ctx: PassContext) -> None:
         self._mark_items(self._timers.pop_due(ctx.now_ns))
         queues = (self._dirty_transfers, self._dirty, self._dirty_targets)
+        groups_by_stack: backups.GroupsByStack = {}
         for item in list(islice(chain(*queues), _DECISIONS_PER_PASS)):
             for queue in queues:
                 queue.pop(item, None)
             if not ctx.quarantine.contains(*item):
                 with ctx.quarantine.guard(*item):
-                    self._timers.set(item, _decide_on(ctx, *item))
+                    self._timers.set(item, _decide_on(ctx, item, groups_by_stack))
 
     def _track_service(self, service: api.Service, view: View) -> None:
         self._mark_records(view.find(api.VolumeRecord, by_writing_service, service.name))
@@ -151,11 +152,14 @@ class Agenda(Controller):
             self._dirty_transfers[api.TABLE_TRANSFER, *by_set(row)] = None
 
 
-def _decide_on(ctx: PassContext, table: api.Table.ValueType, key: str) -> int | None:
+def _decide_on(
+    ctx: PassContext, item: RowKey, groups_by_stack: backups.GroupsByStack
+) -> int | None:
+    table, key = item
     if table == api.TABLE_TRANSFER:
         return phases.advance_set(ctx, key)
     if table == api.TABLE_BACKUP_TARGET:
         return backups.start_state_backup_if_due(ctx, key)
     if table == api.TABLE_NODE:
         return drains.move_next_group(ctx, key)
-    return expiry.advance_expiry(ctx, key) or backups.start_if_due(ctx, key)
+    return expiry.advance_expiry(ctx, key) or backups.start_if_due(ctx, key, groups_by_stack)

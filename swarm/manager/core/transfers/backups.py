@@ -33,8 +33,11 @@ _DEFER_NS = 10 * NS_PER_SECOND
 # If an attempt is further in the future than this, a leader's clock was wrong.
 _CLOCK_AHEAD_MAX_NS = 24 * NS_PER_HOUR
 
+# Maps a stack to its groups and their schedules. One pass works them out only once.
+GroupsByStack = dict[str, list[tuple[Group, str]]]
 
-def start_if_due(ctx: PassContext, record_id: str) -> int | None:
+
+def start_if_due(ctx: PassContext, record_id: str, groups_by_stack: GroupsByStack) -> int | None:
     """Start a backup of the volume's group or stack if its time has come, or return that time."""
     view, now_ns = ctx.draft, ctx.now_ns
     record = view.get(api.VolumeRecord, record_id)
@@ -44,21 +47,32 @@ def start_if_due(ctx: PassContext, record_id: str) -> int | None:
     schedule = _schedule_of(view, group)
     due_ns = _due_at_ns(record.backup, schedule, now_ns)
     if due_ns is None or due_ns > now_ns:
-        return due_ns
+        # The schedule may be that of a reader, and its changes don't mark the record.
+        is_shared = len(group.service_names) > 1
+        return min(due_ns or now_ns + RETRY_NS, now_ns + RETRY_NS) if is_shared else due_ns
     if _is_busy(ctx, group):
         return None
-    # A retry pauses only the tasks of the part that has failed.
-    is_retry = _next_time_ns(record.backup, schedule, now_ns) > now_ns
-    stack = stack_of(group.lead.spec.annotations.labels) if group.lead and not is_retry else ""
-    parts = _find_due_parts(view, stack, group, now_ns)
+    if _must_defer(view, [new_backup(view, record_id, group, _target_of(view, group))]):
+        return now_ns + _DEFER_NS
+    stack = stack_of(group.lead.spec.annotations.labels) if group.lead else ""
+    if stack not in groups_by_stack:
+        groups_by_stack[stack] = _find_scheduled_groups(view, stack)
+    scheduled = groups_by_stack[stack]
+    parts = [part for part, _ in scheduled]
+    if _next_time_ns(record.backup, schedule, now_ns) > now_ns:
+        # This is a retry, which pauses no tasks whose backup has succeeded.
+        are_due = all(status.error for part in parts for status in _statuses_of(view, part))
+    else:
+        are_due = all(_may_join(view, part, own, schedule, now_ns) for part, own in scheduled)
+    if not (are_due and group in parts):
+        parts = []
     if any(_is_busy(ctx, part) for part in parts):
         if now_ns < due_ns + RETRY_NS:
             return now_ns + _DEFER_NS
         parts = []
     # If a target is missing or a node is down, the transfer fails and so reports it.
     rows = [new_backup(view, ctx.ids.new(), one, _target_of(view, one)) for one in parts or [group]]
-    waiting = view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_WAITING)
-    if len(waiting) >= _WAITING_MAX and any(waits_for(view, row) for row in rows):
+    if _must_defer(view, rows):
         return now_ns + _DEFER_NS
     with view.group(("transfer", rows[0].id)):
         for row in as_stack_backup(view, stack, rows) if parts else rows:
@@ -80,21 +94,27 @@ def _follows_plan(ctx: PassContext, record: api.VolumeRecord) -> bool:
     return False
 
 
-def _find_due_parts(view: View, stack: str, due: Group, now_ns: int) -> list[Group]:
-    """Return the stack's scheduled groups if all are due together with this one, or else none."""
+def _must_defer(view: View, rows: Sequence[api.Transfer]) -> bool:
+    waiting = view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_WAITING)
+    return len(waiting) >= _WAITING_MAX and any(waits_for(view, row) for row in rows)
+
+
+def _find_scheduled_groups(view: View, stack: str) -> list[tuple[Group, str]]:
+    """Return the stack's groups that have a schedule, unless they are too many for one set."""
     groups = list(islice(groups_of_stack(view, stack), SET_PARTS_MAX + 1))
-    parts: list[Group] = []
-    for group in groups if len(groups) <= SET_PARTS_MAX else ():
-        if schedule := _schedule_of(view, group):
-            # Parts end at different times, so the same schedule doesn't give the same due time.
-            is_due = schedule == _schedule_of(view, due) or any(
-                _next_time_ns(status, schedule, now_ns) <= now_ns
-                for status in _statuses_of(view, group)
-            )
-            if not is_due:
-                return []
-            parts.append(group)
-    return parts if due in parts else []
+    fitting = groups if len(groups) <= SET_PARTS_MAX else ()
+    return [(group, schedule) for group in fitting if (schedule := _schedule_of(view, group))]
+
+
+def _may_join(view: View, group: Group, own: str, schedule: str, now_ns: int) -> bool:
+    """Return True if a group with the schedule `own` takes part in a backup that is due now."""
+    # Parts end at different times, so the same schedule doesn't give the same due time.
+    if own == schedule:
+        return True
+    second_ns = next_time_ns(own, "UTC", next_time_ns(own, "UTC", now_ns))
+    is_more_frequent = second_ns < next_time_ns(schedule, "UTC", now_ns)
+    statuses = _statuses_of(view, group)
+    return is_more_frequent or any(_next_time_ns(one, own, now_ns) <= now_ns for one in statuses)
 
 
 def start_state_backup_if_due(ctx: PassContext, target_id: str) -> int | None:

@@ -56,8 +56,8 @@ def record_backup(
         backup.part.is_together = result.backup.part.is_together
     draft.replace(ended)
     for status in _edit_statuses(draft, transfer):
-        if not status.HasField("last"):
-            status.first_at_ns = backup.taken_at_ns
+        if not status.series:  # The volume is new, or was restored.
+            status.first_at_ns = 0 if status.HasField("last") else backup.taken_at_ns
         _set_last(draft, status, ended)
         status.series, status.incarnation = backup.series, draft.incarnation
         status.attempted_at_ns, status.error, status.warning = now_ns, "", warning
@@ -140,11 +140,15 @@ def _record_restore(
     status, backup = record.backup, restore.backup
     if record.lineage:
         record.written_at_ns = backup.taken_at_ns
-    for field in ("series", "first_at_ns", "attempted_at_ns", "planned_at_ns", "error", "warning"):
+    for field in ("series", "attempted_at_ns", "planned_at_ns", "error", "warning"):
         status.ClearField(field)
+    # If the latest backup is of data that had started empty, a restore must still ask.
+    if backup.taken_at_ns >= status.first_at_ns:
+        status.first_at_ns = 0
     is_newer = target_of_last(view, status) is None or backup.taken_at_ns > status.last.taken_at_ns
     if backup.id and is_newer and record.name in restore.sources:
         _set_last(view, status, restore)
+        status.first_at_ns = 0
         status.whole_set_id = backup.part.set_id if restore.set_id else status.whole_set_id
     if restore.set_id:
         record.restored.set_id, record.restored.at_ns = restore.set_id, now_ns

@@ -1,6 +1,6 @@
 """Validate requests to back up a stack, and put the parts in its repositories together."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
@@ -9,6 +9,7 @@ from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.ownership import stack_of_volume
 from swarm.manager.core.store import Ids, View
+from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.transfers import backups
 from swarm.manager.core.transfers.obstacles import REHEARSAL
 from swarm.manager.core.validate.backup_targets import find_target
@@ -91,14 +92,24 @@ def new_stack_backup(
 
 
 def data_of_stack(view: View, stack: str) -> list[api.VolumeRecord]:
-    """Return the records of the data that the stack has now, or had when it was removed."""
-    rows: Iterable[api.VolumeRecord]
+    """Return the records of the data that the stack's services have, or had until their removal."""
     if services := view.services_of_stack(stack):
-        rows = (row for service in services for row in data_of_service(view, service))
+        names = sorted(_find_removed_services(view, stack))
+        left = (
+            row for one in names for row in view.find(api.VolumeRecord, by_writing_service, one)
+        )
     else:
-        rows = (row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted)
-        rows = (row for row in rows if stack_of_volume(view, row.name) == stack)
+        left = (row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted)
+        left = (row for row in left if stack_of_volume(view, row.name) == stack)
+    rows = [row for service in services for row in data_of_service(view, service)]
+    rows += (row for row in left if not any(map(view.service_by_name, by_writing_service(row))))
     return list({row.id: row for row in rows if can_back_up(view, row)}.values())
+
+
+def _find_removed_services(view: View, stack: str) -> set[str]:
+    """Return the names of the services that a rollback could bring back."""
+    names = {one.name for release in view.releases_of(stack) for one in release.services}
+    return {name for name in names if view.service_by_name(name) is None}
 
 
 def find_origins(view: View, stack: str, target_name: str) -> list[Origin]:
@@ -106,10 +117,12 @@ def find_origins(view: View, stack: str, target_name: str) -> list[Origin]:
     if not stack:
         raise InvalidRequest(EMPTY_STACK_NAME)
     named = find_target(view, target_name) if target_name else None
+    removed = _find_removed_services(view, stack)
     origins = [
-        Origin(target.id, row.backup.repository)
+        Origin(target.id, repository)
         for row in data_of_stack(view, stack)
         if row.backup.repository and (target := named or target_of_last(view, row.backup))
+        for repository in (row.backup.repository, *removed.intersection(by_writing_service(row)))
     ]
     # The records of a new cluster know no backup, and a service may have lost its volume.
     for service in view.services_of_stack(stack):

@@ -20,7 +20,7 @@ from swarm.manager.core.validate.stack_backups import (
 from swarm.manager.core.validate.transfers import Subject
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, find_by_alias
-from swarm.manager.core.volumes.coverage import is_current
+from swarm.manager.core.volumes.coverage import has_backup, is_current
 from swarm.model.limits import SET_PARTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.units import join_names, truncate_id
@@ -37,7 +37,7 @@ def new_stack_restore(
     if len(chosen.parts) > SET_PARTS_MAX:
         raise FailedPrecondition(f"The backup has more than {SET_PARTS_MAX} parts.")
     restore = _Restore(Draft(view), ids, request.stack, request.as_name or request.stack, doubts)
-    for part in chosen.parts:
+    for part in sorted(chosen.parts, key=restore.rank_part):
         restore.add_part(part)
     return restore.finish()
 
@@ -80,7 +80,7 @@ def _choose_set(
     if everything.backups and not whole.backups:
         raise whole.ask(f"All backups of stack {stack} are incomplete.")
     data = data_of_stack(view, stack)
-    statuses = sorted((row.backup for row in data), key=lambda one: -one.last.taken_at_ns)
+    statuses = [row.backup for row in data]
     is_trusted = not request.origin and all(is_current(view, one) for one in statuses)
     named = [one.whole_set_id for one in statuses if one.whole_set_id in set_by_id]
     known = {one.last.series for one in statuses}
@@ -89,8 +89,11 @@ def _choose_set(
         for one in set_by_id.values()
         if one.id in named or all(part.backup.series in known for part in one.parts)
     }
-    recorded = [one.whole_set_id for one in statuses if one.whole_set_id and is_trusted]
-    latest = whole.find_latest(next(iter(recorded), ""), series)
+    # A volume without a schedule still names an older set.
+    taken_at_ns_by_id = {one.whole_set_id: one.last.taken_at_ns for one in statuses}
+    taken_at_ns_by_id |= {key: set_by_id[key].taken_at_ns for key in named}
+    recorded = filter(None, taken_at_ns_by_id if is_trusted else ())
+    latest = whole.find_latest(max(recorded, key=taken_at_ns_by_id.__getitem__, default=""), series)
     for row in data:
         listed = (
             backups for at, backups in found.items() if at.repository == row.backup.repository
@@ -100,6 +103,13 @@ def _choose_set(
     doubts = whole.warn_of_newer(latest)
     if (newest := everything.backups[-1]).id != whole.backups[-1].id:
         doubts.append(f"Backup {truncate_id(newest.id)} is newer, but is incomplete.")
+    alone = (row for row in data if not row.backup.last.part.set_id and has_backup(view, row))
+    newer = (row for row in alone if row.backup.last.taken_at_ns > latest.taken_at_ns)
+    if names := sorted({alias_of(view, row.name) for row in newer}):
+        doubts.append(
+            f"There is a newer backup of only {join_names(names)}, which may not fit the stack's "
+            f"other volumes. See `swarmctl volume backups {names[0]}`."
+        )
     return set_by_id[latest.id], doubts
 
 
@@ -122,6 +132,15 @@ class _Restore:
 
     def __post_init__(self) -> None:
         self.data = data_of_stack(self.draft, self.into)
+
+    def rank_part(self, part: Part) -> tuple[bool, bool]:
+        """Order the parts, so that one of a lost replica can't take another replica's volume."""
+        repository, backup = self._rename(part.origin.repository), part.backup
+        own = [row for row in self.data if repository in by_writing_service(row)]
+        return (
+            all(row.backup.last.series != backup.series for row in own),
+            all(row.hostname != backup.hostname for row in own),
+        )
 
     def add_part(self, part: Part) -> None:
         view, backup = self.draft, part.backup
@@ -202,6 +221,8 @@ class _Restore:
         own = [row for row in own if row.backup.last.series == backup.series] or own
         own = [row for row in own if row.hostname == backup.hostname] or own
         if len({row.node_id for row in own}) > 1:
+            if not any(map(records.holds_data, own)):
+                return None  # A global service's data belongs to a node that is gone.
             raise FailedPrecondition(
                 f"The backup of {alias_of(view, own[0].name)} on {backup.hostname} fits several "
                 "replicas. Restore the volumes one by one with `swarmctl volume restore --node`."

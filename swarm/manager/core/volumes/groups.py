@@ -121,6 +121,9 @@ def _keeps_data_in(view: View, service: api.Service, record: api.VolumeRecord) -
     # The anonymous volume of a job or of `run --rm` is deleted when its task ends.
     if record.is_temporary or (record.service_id and is_job(spec) and not record.adopted):
         return False
+    # A node's removal doesn't abandon the volume of a global service, but that data is gone.
+    if view.node(record.node_id) is None and not records.holds_data(record):
+        return False
     node = records.node_of(view, record)
     slots = (writer.slot for writer in record.writers if writer.service_name == service.name)
     return has_data_to_copy(view, record) and any(

@@ -5,9 +5,14 @@ import pytest
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.transfers import steps
-from swarm.manager.core.validate import backup_targets, objects, series, transfers
+from swarm.manager.core.validate import backup_targets, objects, series, stack, transfers
 from swarm.manager.core.validate import node as nodes
-from swarm.manager.core.validate.stack_backups import Origin, list_sets, new_stack_backup
+from swarm.manager.core.validate.stack_backups import (
+    Origin,
+    find_origins,
+    list_sets,
+    new_stack_backup,
+)
 from swarm.manager.core.validate.stack_restores import new_stack_restore, new_stack_undo
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import judge_coverage, judge_state_coverage
@@ -99,7 +104,7 @@ class Blog(DataCluster):
 
     @property
     def found(self) -> dict[Origin, list[api.VolumeBackup]]:
-        return {Origin("offsite", name): rows for name, rows in self.listed.items()}
+        return {at: self.listed.get(at.repository, []) for at in find_origins(self.store, "g", "")}
 
     def begin_backup(self) -> list[str]:
         request = api.CreateTransferRequest(stack="g")
@@ -207,6 +212,15 @@ def test_hourly_volume_joins_the_stacks_backup_at_night(blog) -> None:
     assert len(blog.listed["g_db"]) == 24
 
 
+def test_frequent_volume_joins_even_at_another_minute(blog) -> None:
+    blog.change_target(schedule="0 * * * *")
+    blog.deploy_blog(**{BACKUP_SCHEDULE.label: "5,25,45 * * * *"})
+    for _ in range(12):
+        skip_hours(blog, 5 / 60)
+        blog.work()
+    assert [one.is_whole for one in list_sets(blog.found)] == [True]
+
+
 def test_folder_is_named_or_backed_up(blog) -> None:
     blog.unnamed_data["g_db"] = ["/srv/photos"]
     photos = db("g_data:/d", "/srv/photos:/p", "/var/run/docker.sock:/s")
@@ -281,6 +295,84 @@ def test_other_volumes_in_a_group_begin_a_new_series(blog) -> None:
     assert row_of(blog, blog.back_up()).backup.series != first
     with pytest.raises(InvalidRequest, match="g_data has started empty"):
         blog.begin_restore()
+
+
+def test_empty_backup_stays_in_doubt_until_the_next_backup(blog) -> None:
+    good = blog.back_up()
+    blog.propose(lambda draft: draft.replace(records.as_empty(blog.record())))
+    blog.propose(lambda draft: draft.replace(copy_with(blog.record(), created=True)))
+    blog.back_up()
+    blog.begin_restore(backup_id=good)
+    blog.work()
+    with pytest.raises(InvalidRequest, match="g_data has started empty"):
+        blog.begin_restore()
+    latest = blog.back_up()
+    assert row_of(blog, blog.begin_restore()[0]).backup.part.set_id == latest
+
+
+@pytest.mark.parametrize("others", [[], [db("g_files:/d", name="g_renamed")]])
+def test_backup_stays_whole_after_a_service_is_removed(blog, others) -> None:
+    key = blog.back_up()
+    blog.deploy(db("g_data:/d"), *others, prune=True)
+    blog.back_up()
+    rows = [row_of(blog, one) for one in blog.begin_restore(backup_id=key)]
+    assert [(row.volumes, row.warning) for row in rows] == [(["g_data"], ""), (["g_files"], "")]
+
+
+def test_removed_stack_leaves_another_stacks_volumes_alone(blog) -> None:
+    blog.back_up()
+    blog.down()
+    spec = db("g_old_data:/d", name="g_old_db")
+    request = api.DeployStackRequest(name="g_old", services=[spec])
+    blog.submit(stack.deploy(blog.store, request, blog.ids, blog.now_ns, "ann")[0])
+    begin(blog, "backup", "g_old_data")
+    blog.work()
+    assert [at.repository for at in blog.found] == ["g_db", "g_web"]
+
+
+def test_latest_set_wins_and_a_newer_single_backup_is_named(blog) -> None:
+    blog.deploy_blog(**{BACKUP_SCHEDULE.label: "manual"})
+    blog.back_up()
+    skip_hours(blog, 24)
+    blog.work()
+    blog.pass_time(1)
+    begin(blog, "backup", "g_data")
+    blog.work()
+    row = row_of(blog, blog.begin_restore()[0])
+    assert row.backup.part.set_id == list_sets(blog.found)[1].id
+    assert "newer backup of only g_data" in row.warning
+
+
+def test_global_service_forgets_a_removed_node(blog) -> None:
+    blog.deploy(db("g_logs:/d", name="g_log", replicas=None))
+    blog.back_up()
+    lose(blog, "a")
+    blog.request(nodes.remove(blog.store, "a", True, "user", abandon_volumes=True))
+    blog.pass_time(12)
+    rows = [row_of(blog, key) for key in blog.begin_restore()]
+    assert [row.backup.hostname for row in rows if row.volumes == ["g_logs"]] == ["b"]
+    blog.work()
+    blog.back_up()
+    assert list_sets(blog.found)[-1].is_whole
+
+
+def test_stack_whose_parts_have_all_failed_is_retried_together(blog) -> None:
+    skip_hours(blog, 24)
+    blog.work(error="The target is down.")
+    skip_hours(blog, 1.1)
+    blog.work()
+    assert [one.is_whole for one in list_sets(blog.found)] == [True]
+
+
+def test_schedule_returns_when_the_reader_that_set_it_goes(blog) -> None:
+    reader = labelled(db("g_data:/x", name="g_reader"), BACKUP_SCHEDULE.label, "manual")
+    reader.task.container.mounts[0].read_only = True
+    blog.deploy(db("g_data:/d"), reader, prune=True)
+    skip_hours(blog, 24)
+    blog.deploy(db("g_data:/d"), prune=True)
+    skip_hours(blog, 2)
+    blog.work()
+    assert blog.coverage().is_recent
 
 
 def test_only_ended_series_are_pruned(blog) -> None:
