@@ -17,7 +17,7 @@ from swarm.gateways.engine_api.recent import use_recent_lists
 from swarm.model.docker import certificate_configs, codec
 from swarm.model.docker.access import Access
 from swarm.model.docker.certificate_configs import is_certificate_config
-from swarm.model.docker.json_values import ApiError, Json
+from swarm.model.docker.json_values import ApiError, ForbiddenError, Json
 from swarm.model.docker.public_fields import FIELDS_BY_PATH, select_events, select_fields
 from swarm.model.docker.secrets_configs import config_to_json
 
@@ -93,7 +93,7 @@ def _inspect_config(request: Request) -> Json:
 def _refuse_in_rehearsal(request: Request) -> None:
     """Keep the certificate service from taking its lease, without which it orders nothing."""
     if request.client.cluster.get().cluster.is_rehearsal:
-        raise ApiError(403, "This cluster is a rehearsal, so it orders no certificates.")
+        raise ForbiddenError("This cluster is a rehearsal, so it orders no certificates.")
 
 
 def _create_config(request: Request) -> Response:

@@ -158,8 +158,11 @@ def test_applications_return_in_a_rehearsal_and_after_a_loss(tmp_path: Path) -> 
             check_log(node.name, node.read_log())
             node.machine.cut_power()
         s3.revoke("revoked")
-        start_node(new, s3, "swarm")
+        start_node(new, s3, "revoked")
         restore = find_command("restore --volumes")
+        assert "Check the keys in the --env-file" in run(new, f"! {restore}")
+        new.path("/etc/swarm/keys.env").write_text(s3.format_keys("swarm"))
+        assert "doesn't open" in run(new, f"! {restore.replace('swarm/password', 'hostname')}")
         # A command that stops before the volumes is like one that was interrupted there.
         assert "2 images" in run(new, restore.replace("--volumes", ""))
         assert "already restored" in run(new, restore)
