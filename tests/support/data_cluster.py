@@ -46,8 +46,8 @@ class DataCluster(SmallCluster):
         self.pass_time(12)
         return "\n".join(warnings)
 
-    def deploy(self, *specs: api.ServiceSpec, **fields) -> str:
-        request = api.DeployStackRequest(name="g", services=specs, **fields)
+    def deploy(self, *specs: api.ServiceSpec, name: str = "g", **fields) -> str:
+        request = api.DeployStackRequest(name=name, services=specs, **fields)
         return self.submit(stack.deploy(self.store, request, self.ids, self.now_ns, "ann")[0])
 
     def roll_back_to(self, release: int) -> str:

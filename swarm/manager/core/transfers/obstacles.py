@@ -17,12 +17,12 @@ from swarm.manager.core.transfers import copies
 from swarm.manager.core.transfers.turns import find_waiting_restores
 from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.manager.core.volumes.groups import Group, group_of, mounted_by
+from swarm.manager.core.volumes.groups import Group, find_mount, group_of, mounted_by
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.manager.core.volumes.policy import target_name_of
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_backup, is_copy, is_in_place, is_running
-from swarm.model.volumes import is_folder, writable_sources
+from swarm.model.volumes import binds_folder, is_folder, writable_sources
 
 REHEARSAL = "This cluster is a rehearsal, so it writes to no backup target."
 _REASONS_SHOWN = 3
@@ -122,6 +122,21 @@ def _check_replaced(view: View, transfer: api.Transfer) -> Iterator[str]:
                 f"{records.node_name(view, name, used[0].node_id)} now. To replace that one, name "
                 "it with --node."
             )
+    # Two stacks from one Compose file bind the same folder, so a copy would replace its original.
+    for name, source in zip(transfer.volumes, transfer.sources, strict=False):
+        folder = _find_bound_folder(view, name, transfer.to_node_id) if name != source else ""
+        if folder and folder == _find_bound_folder(view, source, transfer.to_node_id):
+            yield (
+                f"Volume {name} binds the folder {folder}, which has the data of {source}. Give "
+                "it another device in driver_opts."
+            )
+
+
+def _find_bound_folder(view: View, name: str, node_id: str) -> str:
+    """Return the folder that the volume's driver options bind on the node, or ""."""
+    group = group_of(view, [name], node_id)
+    options = find_mount(view, group.replicas, name, group.node).volume_options
+    return options.get("device", "") if binds_folder(options) else ""
 
 
 def _is_in_use(record: api.VolumeRecord) -> bool:

@@ -18,9 +18,9 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import is_current, target_of_last
 from swarm.manager.core.volumes.groups import (
     Group,
+    find_mount,
     find_users,
     group_of,
-    mounted_by,
 )
 from swarm.manager.core.volumes.policy import policy_of
 from swarm.model import settings
@@ -269,8 +269,7 @@ class _Steps:
                 labels = anonymous_volume_labels(record.service_id, record.slot)
                 return api.VolumeLabels(labels=labels)
         node = self.view.node(self.transfer.to_node_id) or api.Node()
-        mounts = (mounted_by(self.view, one, node).get(name) for one in self._group.replicas)
-        mount = next(filter(None, mounts), api.Mount())
+        mount = find_mount(self.view, self._group.replicas, name, node)
         # Other options may have a password, and a volume that moves has none.
         is_restore = self.transfer.kind == api.TRANSFER_KIND_RESTORE
         options = (

@@ -132,10 +132,10 @@ def _list_complaints(
         yield f"The {what} has no backup, because the node of {name} was removed. {remedy}", False
     if status.error:
         has = describe_backup(status if coverage.last_target else api.BackupStatus(), now_ns)
-        yield f"The backup of {what} failed. {status.error.rstrip('.')}. It has {has}.", False
+        yield f"The backup of the {what} failed. {status.error.rstrip('.')}. It has {has}.", False
     if status.damage:
         remedy = "The next backup checks all data in the repository."
-        yield f"Backups of {what} may be lost. {status.damage.rstrip('.')}. {remedy}", False
+        yield f"Backups of the {what} may be lost. {status.damage.rstrip('.')}. {remedy}", False
     if coverage.name and target.node_id == coverage.node_id:
         reason = f"the target {name} is on the same node"
         remedy = f"Run `swarmctl volume move {coverage.alias}`."

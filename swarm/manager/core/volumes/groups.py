@@ -94,6 +94,12 @@ def mounted_by(view: View, replica: Replica, node: api.Node) -> dict[str, api.Mo
     return mounts | {name: api.Mount() for name in others}
 
 
+def find_mount(view: View, replicas: Iterable[Replica], name: str, node: api.Node) -> api.Mount:
+    """Return how the first of these replicas that would mount the volume on the node does so."""
+    mounts = (mounted_by(view, one, node).get(name) for one in replicas)
+    return next(filter(None, mounts), api.Mount())
+
+
 def find_users(view: View, names: Iterable[str], node_id: str) -> list[api.Task]:
     """Return the node's tasks that use one of the volumes and haven't ended."""
     wanted = set(names)

@@ -522,6 +522,17 @@ def test_restore_as_another_stack_leaves_shared_volumes_alone(blog) -> None:
     assert "external of a isn't restored" in rows[0].warning
 
 
+def test_copy_never_replaces_the_folder_of_its_original(blog) -> None:
+    for name in ("g", "test"):
+        spec = db(f"{name}_data:/d", name=f"{name}_db")
+        spec.task.container.mounts[0].volume_options.update(o="bind", device="/srv/data")
+        spec.task.placement.constraints.append("node.hostname==a")
+        blog.deploy(spec, name=name)
+    blog.back_up()
+    with pytest.raises(InvalidRequest, match="/srv/data, which has the data of g_data"):
+        blog.begin_restore(as_name="test")
+
+
 def test_lost_node_gets_both_offers_and_the_stack_comes_back(blog) -> None:
     blog.back_up()
     lose(blog, "b")

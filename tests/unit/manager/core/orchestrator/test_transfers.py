@@ -291,7 +291,7 @@ def test_schedule_catches_up_once_and_retries_after_a_failure(cluster) -> None:
     answer(cluster, *list_steps(cluster)["back_up"], error="S3 doesn't answer")
     assert not work(cluster)
     assert list_problems(cluster) == [
-        "The backup of volume data failed. On a: S3 doesn't answer. It has no backup."
+        "The backup of the volume data failed. On a: S3 doesn't answer. It has no backup."
     ]
     skip_hours(cluster, 1.1)
     assert work(cluster) == ["prepare_repository", "back_up"]
