@@ -134,8 +134,8 @@ class _RepositoryUseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reposit
     """
     REPOSITORY_USE_RESTORE: _RepositoryUse.ValueType  # 2
     """Nothing is created, but `key` is added if need be."""
-    REPOSITORY_USE_REHEARSAL: _RepositoryUse.ValueType  # 3
-    """Nothing is written, not even a lock."""
+    REPOSITORY_USE_READ: _RepositoryUse.ValueType  # 3
+    """Nothing is written, not even a lock. So `key` must open the repository already."""
 
 class RepositoryUse(_RepositoryUse, metaclass=_RepositoryUseEnumTypeWrapper): ...
 
@@ -147,8 +147,8 @@ it may be a copy of another service's repository.
 """
 REPOSITORY_USE_RESTORE: RepositoryUse.ValueType  # 2
 """Nothing is created, but `key` is added if need be."""
-REPOSITORY_USE_REHEARSAL: RepositoryUse.ValueType  # 3
-"""Nothing is written, not even a lock."""
+REPOSITORY_USE_READ: RepositoryUse.ValueType  # 3
+"""Nothing is written, not even a lock. So `key` must open the repository already."""
 Global___RepositoryUse: _TypeAlias = RepositoryUse  # noqa: Y015
 
 @_typing.final

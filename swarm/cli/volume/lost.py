@@ -33,9 +33,7 @@ def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int
         return EXIT_NOTHING_TO_DO if plan else None
     places = [_place_of(one) for one in lost if not _is_left_out(one)]
     summary = f"Restore these volumes on other nodes: {join_names(places, len(places))}."
-    advice = advise_switching_off(one.hostname for one in lost)
-    if client.cluster.get().cluster.is_rehearsal:
-        advice = "The living cluster's nodes keep their volumes, and can keep running."
+    advice = advise_switching_off(client, (one.hostname for one in lost))
     if not places:
         raise CliError("\n".join(map(_advise_on_left_out, lost)))
     if plan:

@@ -15,6 +15,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
 from swarm.cli.volume.backups import from_flag
 from swarm.cli.volume.lost import restore_lost
+from swarm.client import Client
 from swarm.client.operations.transfer_previews import list_restore_effects, list_restore_warnings
 
 force_flag = flags.docker_bool_option(
@@ -80,7 +81,7 @@ def restore(
     if cancel:
         return transfers.cancel_transfers(client, request, plan=plan)
     view = transfers.preview_transfer(client, request)
-    if code := confirm_restore([view], force=force, quiet=quiet, plan=plan):
+    if code := confirm_restore(client, [view], force=force, quiet=quiet, plan=plan):
         return code
     # A newer backup may have been made while the user was reading.
     request.backup_id = view.transfer.backup.id
@@ -88,6 +89,7 @@ def restore(
 
 
 def confirm_restore(
+    client: Client,
     parts: Sequence[api.TransferView],
     notes: Sequence[str] = (),
     *,
@@ -100,7 +102,7 @@ def confirm_restore(
     With `plan`, return the exit code instead of asking.
     """
     lines = [transfers.describe_restore(parts), *list_restore_effects(parts), *notes]
-    warnings = list_restore_warnings(parts)
+    warnings = list_restore_warnings(client, parts)
     if plan:
         return transfers.print_transfer_plan([*lines, *warnings])
     if any(view.replaced for view in parts) and not force:

@@ -133,7 +133,7 @@ def restore(
     parts = transfers.preview_parts(client, request)
     part = parts[0].transfer.backup.part
     notes = describe_release(client, request, part.release)
-    if code := confirm_restore(parts, notes, force=force, quiet=quiet, plan=plan):
+    if code := confirm_restore(client, parts, notes, force=force, quiet=quiet, plan=plan):
         return code
     # A newer backup may have been made while the user was reading.
     request.backup_id = part.set_id

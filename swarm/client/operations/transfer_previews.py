@@ -26,9 +26,10 @@ def list_restore_effects(parts: Sequence[api.TransferView]) -> list[str]:
     return lines + describe_services(running, "stop while the data is replaced")
 
 
-def list_restore_warnings(parts: Sequence[api.TransferView]) -> list[str]:
+def list_restore_warnings(client: Client, parts: Sequence[api.TransferView]) -> list[str]:
     hostnames = [view.hostname for view in parts if view.replaced and view.node_down]
-    return [*([advise_switching_off(hostnames)] if hostnames else []), *list_warnings(parts)]
+    advice = [advise_switching_off(client, hostnames)] if hostnames else []
+    return [*advice, *list_warnings(parts)]
 
 
 def describe_release(client: Client, request: api.CreateTransferRequest, number: int) -> list[str]:
@@ -62,7 +63,9 @@ def describe_services(parts: Iterable[api.TransferView], what_happens: str) -> l
     return [f"These services {what_happens}: {', '.join(names)}"] if names else []
 
 
-def advise_switching_off(hostnames: Iterable[str]) -> str:
+def advise_switching_off(client: Client, hostnames: Iterable[str]) -> str:
+    if client.cluster.get().cluster.is_rehearsal:
+        return "The living cluster's nodes keep their volumes, and can keep running."
     return (
         f"Switch {join_names(sorted(set(hostnames)))} off first. If a machine is only cut off, its "
         "containers keep running, and the restored volumes won't get their writes."

@@ -189,7 +189,7 @@ def _restore_stack(client: Client, asked: Json) -> Change:
         *previews.describe_release(client, request, backup.part.release),
         *previews.describe_undo(parts),
     ]
-    plan = _describe_in_words(*notes, warnings=previews.list_restore_warnings(parts))
+    plan = _describe_in_words(*notes, warnings=previews.list_restore_warnings(client, parts))
     return Change(plan, partial(_start_transfer, request))
 
 

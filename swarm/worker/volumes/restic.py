@@ -144,8 +144,9 @@ class Restic:
             return api.StepResult(error=error, is_last_missing=True)
         await self.check_access()
         raise StepFailed(
-            f"The service's key doesn't open repository {self._name}, and a rehearsal can't add "
-            "it. Use the target name that the backups were made with."
+            f"The service's key doesn't open repository {self._name}, so it may have been swapped. "
+            "Put the right one back. If you have replaced it yourself, remove the target and add "
+            "it again."
         )
 
     async def _add_password(self, new: str, *, known: str) -> None:

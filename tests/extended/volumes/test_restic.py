@@ -335,9 +335,9 @@ async def test_rehearsal_writes_nothing(steps: Steps, volumes: dict[str, Path]):
     # A folder's mtime also shows a lock that has come and gone.
     paths = [*(steps.folder / "repository").rglob("*")]
     before = [path.stat().st_mtime_ns for path in paths]
-    await steps.prepare(use=api.REPOSITORY_USE_REHEARSAL)
-    with pytest.raises(StepFailed, match="a rehearsal can't add it"):
-        await steps.prepare(use=api.REPOSITORY_USE_REHEARSAL, key="another-key")
+    await steps.prepare(use=api.REPOSITORY_USE_READ)
+    with pytest.raises(StepFailed, match="may have been swapped"):
+        await steps.prepare(use=api.REPOSITORY_USE_READ, key="another-key")
     assert await list_ids(steps) == [backup.id]
     await steps.download(backup, "data", steps.folder / "staging")
     assert [path.stat().st_mtime_ns for path in paths] == before

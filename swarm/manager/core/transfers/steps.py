@@ -164,8 +164,8 @@ class _Steps:
             prepare.use = api.REPOSITORY_USE_RESTORE
             if transfer.kind == api.TRANSFER_KIND_BACKUP:
                 prepare.use, prepare.last_backup_id = api.REPOSITORY_USE_BACKUP, self._last_id
-            elif self.view.is_rehearsal:
-                prepare.use = api.REPOSITORY_USE_REHEARSAL
+            elif self.view.is_rehearsal or self._has_made_repository:
+                prepare.use = api.REPOSITORY_USE_READ
             yield self._step(transfer.manager_node_id, prepare_repository=prepare)
             return
         repository.password = key
@@ -242,6 +242,14 @@ class _Steps:
     def _needs_check(self) -> bool:
         age_ns = self.transfer.meta.created_at_ns - self._statuses[0].checked_at_ns
         return self._is_damaged or age_ns > _CHECK_PERIOD_NS
+
+    @property
+    def _has_made_repository(self) -> bool:
+        """True if the key must open a restore's repository, unless a worker has swapped that."""
+        names = {*self.transfer.sources, *self.transfer.volumes}
+        statuses = (row.backup for name in names for row in records.records_named(self.view, name))
+        places = by_repository(self.transfer)
+        return any((status.target_id, status.repository) in places for status in statuses)
 
     @property
     def _last_id(self) -> str:

@@ -544,6 +544,13 @@ def test_lost_node_gets_both_offers_and_the_stack_comes_back(blog) -> None:
     assert blog.task("g_web").node_id == "a"
 
 
+def test_restore_adds_no_key_to_a_repository_that_may_be_swapped(blog) -> None:
+    blog.back_up()
+    blog.begin_restore(as_name="test")
+    uses = {step.prepare_repository.use for _, step in blog.list_steps()}
+    assert uses == {api.REPOSITORY_USE_READ}
+
+
 def test_rehearsal_writes_to_no_target(blog) -> None:
     blog.back_up()
     cluster = copy_with(blog.store.cluster(), is_rehearsal=True)
@@ -555,4 +562,4 @@ def test_rehearsal_writes_to_no_target(blog) -> None:
             request()
     blog.begin_restore()
     uses = {step.prepare_repository.use for _, step in blog.list_steps()}
-    assert uses == {api.REPOSITORY_USE_REHEARSAL}
+    assert uses == {api.REPOSITORY_USE_READ}
