@@ -408,20 +408,24 @@ class StackRestore(_message.Message):
     SET_ID_FIELD_NUMBER: _builtins.int
     AT_NS_FIELD_NUMBER: _builtins.int
     KEPT_ID_FIELD_NUMBER: _builtins.int
+    VOLUME_COUNT_FIELD_NUMBER: _builtins.int
     set_id: _builtins.str
     at_ns: _builtins.int
     kept_id: _builtins.str
     """The kept folder with the replaced data. It is empty if this node didn't have the volume."""
+    volume_count: _builtins.int
+    """How many volumes the restore has installed. It can be undone while all of them name it."""
     def __init__(
         self,
         *,
         set_id: _builtins.str = ...,
         at_ns: _builtins.int = ...,
         kept_id: _builtins.str = ...,
+        volume_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ns", b"at_ns", "kept_id", b"kept_id", "set_id", b"set_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ns", b"at_ns", "kept_id", b"kept_id", "set_id", b"set_id", "volume_count", b"volume_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

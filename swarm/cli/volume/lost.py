@@ -38,7 +38,9 @@ def restore_lost(client: Client, *, force: bool, plan: bool, quiet: bool) -> int
         raise CliError("\n".join(map(_advise_on_left_out, lost)))
     if plan:
         left_out = map(_advise_on_left_out, filter(_is_left_out, lost))
-        return transfers.print_transfer_plan([summary, *left_out, advice])
+        failing = (one for one in lost if not (one.last_target or one.is_excluded))
+        doubts = (f"The cluster knows no backup of {_place_of(one)}." for one in failing)
+        return transfers.print_transfer_plan([summary, *doubts, *left_out, advice])
     if force:
         click.echo(advice)
     else:

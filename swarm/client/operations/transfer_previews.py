@@ -16,8 +16,8 @@ def list_restore_effects(parts: Sequence[api.TransferView]) -> list[str]:
     """Say which data a restore replaces, and what happens to the services."""
     replacing = [view for view in parts if view.replaced]
     lines = [
-        f"This replaces the present data of {name_volumes(view.replaced, view.transfer)}, "
-        f"which stays on {view.hostname}."
+        f"This replaces the present data of {name_volumes(view.replaced, view.transfer)}. "
+        f"The old data is kept on {view.hostname}."
         for view in replacing
     ]
     for view in (view for view in replacing if view.node_down):

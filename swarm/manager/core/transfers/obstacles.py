@@ -22,7 +22,7 @@ from swarm.manager.core.volumes.holds import find_transfers
 from swarm.manager.core.volumes.policy import target_name_of
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_backup, is_copy, is_in_place, is_running
-from swarm.model.volumes import binds_folder, is_folder, writable_sources
+from swarm.model.volumes import bound_folder, is_folder, writable_sources
 
 REHEARSAL = "This cluster is a rehearsal, so it writes to no backup target."
 _REASONS_SHOWN = 3
@@ -133,10 +133,8 @@ def _check_replaced(view: View, transfer: api.Transfer) -> Iterator[str]:
 
 
 def _find_bound_folder(view: View, name: str, node_id: str) -> str:
-    """Return the folder that the volume's driver options bind on the node, or ""."""
     group = group_of(view, [name], node_id)
-    options = find_mount(view, group.replicas, name, group.node).volume_options
-    return options.get("device", "") if binds_folder(options) else ""
+    return bound_folder(find_mount(view, group.replicas, name, group.node).volume_options)
 
 
 def _is_in_use(record: api.VolumeRecord) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.store import Draft, View
+from swarm.manager.core.store.kinds import by_set
 from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.coverage import target_of_last
 from swarm.model.limits import TRANSFER_ERROR_MAX
@@ -152,6 +153,8 @@ def _record_restore(
         status.whole_set_id = backup.part.set_id if restore.set_id else status.whole_set_id
     if restore.set_id:
         record.restored.set_id, record.restored.at_ns = restore.set_id, now_ns
+        parts = view.find(api.Transfer, by_set, restore.set_id)
+        record.restored.volume_count = sum(len(part.volumes) for part in parts)
         if is_in_place(restore) and records.get_record(view, record.name, record.node_id):
             record.restored.kept_id = kept_id_of(restore.id, record.node_id)
 

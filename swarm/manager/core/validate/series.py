@@ -34,6 +34,9 @@ def choose_pruned(
     for row in view.find(api.Transfer, by_repository, (target.id, repository)):
         if not has_ended(row):
             raise FailedPrecondition(describe_conflict(row))
+    if not found:
+        hint = "Name a service that is or was backed up to this target."
+        raise InvalidRequest(f"{request.origin} has no backups. {hint}", ErrorCode.NOT_FOUND)
     present, living = {one.series for one in found}, list_living_series(view, repository, found)
     chosen = set[str]() if request.series else present - living
     for prefix in request.series:

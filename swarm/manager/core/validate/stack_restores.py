@@ -21,10 +21,12 @@ from swarm.manager.core.validate.transfers import Subject
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, find_by_alias
 from swarm.manager.core.volumes.coverage import has_backup, is_current
+from swarm.manager.core.volumes.policy import written_folders
 from swarm.model.limits import SET_PARTS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.settings import BACKUP_FOLDERS
 from swarm.model.units import join_names, truncate_id
-from swarm.model.volumes import is_anonymous_name
+from swarm.model.volumes import bound_folder, is_anonymous_name, is_folder
 
 
 def new_stack_restore(
@@ -51,12 +53,18 @@ def new_stack_undo(
         raise InvalidRequest("--undo can't be used with a backup, --as or --from.")
     restore = _Restore(Draft(view), ids, stack, stack)
     latest = max(restore.data, key=lambda row: row.restored.at_ns, default=api.VolumeRecord())
-    replaced = (row for row in restore.data if row.restored.set_id == latest.restored.set_id)
+    rows = (row for row in view.rows(api.VolumeRecord) if not row.abandoned)
+    replaced = [row for row in rows if row.restored.set_id == latest.restored.set_id]
     record_by_kept_id = {row.restored.kept_id: row for row in replaced if row.restored.kept_id}
     if not record_by_kept_id:
         raise FailedPrecondition(
             f"No restore of stack {stack} has replaced its present data. `swarmctl volume ls "
             "--kept` lists what other restores have kept."
+        )
+    if len(replaced) != latest.restored.volume_count:
+        raise FailedPrecondition(
+            f"The latest restore of stack {stack} can't be undone, because some of its volumes "
+            "were restored, moved or removed since. `swarmctl volume ls --kept` lists the old data."
         )
     for kept_id, record in sorted(record_by_kept_id.items()):
         asked = api.CreateTransferRequest(kind=request.kind, kept_id=kept_id, node=record.node_id)
@@ -157,6 +165,8 @@ class _Restore:
                 f"The backup's {join_names(skipped)} of {backup.hostname} isn't restored, because "
                 f"stack {self.into} has no place of its own for it."
             )
+            if self.into == self.stack and any(map(is_folder, skipped)):
+                self.warnings.append(f"A folder needs the label {BACKUP_FOLDERS.label}.")
         if subject is None:
             return
         origin = objects.require(view, api.BackupTarget, part.origin.target_id), part.origin[1]
@@ -177,8 +187,20 @@ class _Restore:
             raise FailedPrecondition(" ".join(["Nothing can be restored.", *self.warnings]))
         if left := sorted({alias_of(self.draft, row.name) for row in self._list_unmatched()}):
             self.warnings.append(f"These volumes keep their present data: {join_names(left)}.")
+        if shared := self._find_shared_folders():
+            self.warnings.append(
+                f"Stack {self.stack} writes to {join_names(shared)}. Don't bind these in stack "
+                f"{self.into}, also not with driver_opts, or it will change the original's files."
+            )
         self.rows[0].warning = " ".join(self.warnings)
         return self.rows
+
+    def _find_shared_folders(self) -> list[str]:
+        """Return the original's folders that a copy binds, or would bind with the same file."""
+        view, folders = self.draft, _list_bound_folders(self.draft, self.stack)
+        if view.services_of_stack(self.into):
+            folders &= _list_bound_folders(view, self.into)
+        return sorted(folders) if self.into != self.stack else []
 
     def _rename(self, name: str) -> str:
         """Return the name in the restored stack, or "" if two stacks would share the object."""
@@ -232,6 +254,15 @@ class _Restore:
             if records.holds_data(row) or transfers.node_if_up(view, row.node_id):
                 return Subject(view, row.name, row.node_id)
         return None
+
+
+def _list_bound_folders(view: View, stack: str) -> set[str]:
+    folders: set[str] = set()
+    for service in view.services_of_stack(stack):
+        spec = view.current_spec(service.id)
+        options = (one.volume_options for one in spec.task.container.mounts if not one.read_only)
+        folders.update(written_folders(spec), map(bound_folder, options))
+    return folders - {""}
 
 
 def _is_backed_up_in(view: View, record: api.VolumeRecord, repository: str) -> bool:

@@ -509,6 +509,9 @@ def test_undo_brings_back_the_kept_folder_of_each_part(blog) -> None:
     ]
     undone = new_stack_undo(blog.store, request, blog.ids, kept)
     assert {(row.kept_id, row.to_node_id) for row in undone} == {(k.id, k.node_id) for k in kept}
+    blog.change_records(lambda row: row.name == "g_data" and row.ClearField("restored"))
+    with pytest.raises(InvalidRequest, match="can't be undone"):
+        new_stack_undo(blog.store, request, blog.ids, kept)
 
 
 def test_restore_as_another_stack_leaves_shared_volumes_alone(blog) -> None:
@@ -531,6 +534,8 @@ def test_copy_never_replaces_the_folder_of_its_original(blog) -> None:
     blog.back_up()
     with pytest.raises(InvalidRequest, match="/srv/data, which has the data of g_data"):
         blog.begin_restore(as_name="test")
+    key, *_ = blog.begin_restore(as_name="new")
+    assert "Stack g writes to /srv/data. Don't bind" in row_of(blog, key).warning
 
 
 def test_lost_node_gets_both_offers_and_the_stack_comes_back(blog) -> None:
