@@ -172,12 +172,12 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
             transfer = start_upload(lab)
             s3.kill()
         assert "Can't reach backup target offsite" in await_end(lab, transfer.id).error
-        assert "failed" in lab.swarmctl("volume ls")
+        assert "db_data failed. On n4: Can't reach" in lab.swarmctl("volume ls 2>&1")
         s3.start()
         assert lab.swarmctl("volume backups -q db_data") == before
 
         commits, newest = load.await_commit(), back_up(lab)
-        assert "failed" not in lab.swarmctl("volume ls")
+        assert "warning" not in lab.swarmctl("volume ls 2>&1")
         assert lab.swarmctl("volume backups -q db_data").split() == [newest, before.split()[0]]
         load.await_commit()
     assert (load.breaks, lab.wait_for_tasks("db", 1)[0].id) == (0, task.id)
