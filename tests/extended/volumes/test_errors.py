@@ -64,7 +64,7 @@ def test_failed_backups_say_why_and_send_notices(tmp_path: Path) -> None:
 
         large = f"{find_volume(lab, 'crowded').mountpoint}/large"
         home.shell(f"head -c 300M /dev/urandom >{large}")
-        errors["crowded"] = refusal_of(lab, "volume backup crowded")
+        errors["crowded"] = refusal_of(lab, "volume backup --to small crowded")
 
         home.shell("mv $(command -v restic) /restic")
         errors["bare"] = refusal_of(lab, "volume backup bare")
