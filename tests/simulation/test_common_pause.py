@@ -104,3 +104,16 @@ def test_restore_ends_alike_for_all_parts(phase: str, fault) -> None:
     blog.start(blog.owner.restore())
     blog.strike(fault, lambda part: part.phase == number)
     assert len({bool(part.error) for part in blog.list_parts()}) == 1
+
+
+def test_pause_stays_short_when_backups_follow_each_other() -> None:
+    blog = Blog()
+
+    def has_reached(stage: int) -> bool:
+        return all(part.gate.stage >= stage for part in blog.list_parts())
+
+    for _ in range(8):
+        blog.start(blog.owner.back_up())
+        seconds_until(blog.cluster, lambda: has_reached(api.BACKUP_STAGE_PAUSE), 10)
+        seconds_until(blog.cluster, lambda: has_reached(api.BACKUP_STAGE_RESUME), 0.5)
+        seconds_until(blog.cluster, lambda: all(map(has_ended, blog.list_parts())), 20)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.dispatcher.description_limit import DescriptionLimit
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.isolation import Isolation
@@ -48,7 +49,7 @@ from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.transfers.agenda import Agenda
-from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
+from swarm.model.limits import DEREGISTRATIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
 from swarm.model.scale import Scale
@@ -151,7 +152,7 @@ class Reconciler:
         )
         self._membership = Membership(self._quarantine)
         self._node_rows = NodeRows(self._quarantine)
-        self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
+        self._descriptions = DescriptionLimit()
         self._deregistrations = RateLimit(DEREGISTRATIONS_PER_NODE)
         self._global_services: dict[str, None] = {}
         # Maps each service that is blocked by `depends_on` to the names of its dependencies.
@@ -244,7 +245,9 @@ class Reconciler:
         with self._quarantine.guard(api.TABLE_NODE, heartbeat.node_id):
             at = now - heartbeat.age_ns / 1e9
             describes = heartbeat.HasField("description") or heartbeat.address
-            if describes and self._descriptions.allows(heartbeat.node_id, now):
+            if describes and self._descriptions.allows(
+                heartbeat.node_id, heartbeat.description, now
+            ):
                 self._node_rows.record_heartbeat(heartbeat)
             if heartbeat.goodbye and self._deregistrations.allows(heartbeat.node_id, now):
                 self.liveness.deregister_node(heartbeat.node_id, at)

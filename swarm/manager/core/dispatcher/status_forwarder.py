@@ -8,10 +8,9 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.manager.core.dispatcher.description_limit import DescriptionLimit
 from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.store import View
-from swarm.model.limits import DESCRIPTIONS_PER_NODE
-from swarm.model.rate_limit import RateLimit
 
 # A status that hasn't reached the store is resent after this many seconds, because the message or
 # the leader's proposal may have been lost.
@@ -56,7 +55,7 @@ class StatusForwarder:
         self._described: dict[str, _Description] = {}
         self._statuses: dict[str, api.TaskStatusUpdate] = {}
         self._sent: dict[str, tuple[api.TaskStatusUpdate, float]] = {}
-        self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
+        self._descriptions = DescriptionLimit()
 
     def add_heartbeat(
         self, node_id: str, session_id: str, message: api.AgentMessage, now: float
@@ -161,7 +160,7 @@ class StatusForwarder:
             described is not None
             and not described.stored
             and now - described.sent_at >= REPEAT_S
-            and self._descriptions.allows(node_id, now)
+            and self._descriptions.allows(node_id, described.description, now)
         ):
             described.sent_at = now
             node.description.CopyFrom(described.description)
