@@ -18,7 +18,7 @@ class Listing:
     subject: str
     # The command that shows these backups.
     command: str
-    # Oldest first. A stack's backup has the id of its set, and the series of its first part.
+    # Oldest first. A stack's backup has the id of its set, and the series of all its parts.
     backups: Sequence[api.VolumeBackup]
 
     def find(self, prefix: str) -> api.VolumeBackup:

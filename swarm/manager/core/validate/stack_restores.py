@@ -187,7 +187,7 @@ class _Restore:
             raise FailedPrecondition(" ".join(["Nothing can be restored.", *self.warnings]))
         if left := sorted({alias_of(self.draft, row.name) for row in self._list_unmatched()}):
             self.warnings.append(f"These volumes keep their present data: {join_names(left)}.")
-        if shared := self._find_shared_folders():
+        if self.into != self.stack and (shared := self._find_shared_folders()):
             self.warnings.append(
                 f"Stack {self.stack} writes to {join_names(shared)}. Don't bind these in stack "
                 f"{self.into}, also not with driver_opts, or it will change the original's files."
@@ -200,7 +200,7 @@ class _Restore:
         view, folders = self.draft, _list_bound_folders(self.draft, self.stack)
         if view.services_of_stack(self.into):
             folders &= _list_bound_folders(view, self.into)
-        return sorted(folders) if self.into != self.stack else []
+        return sorted(folders)
 
     def _rename(self, name: str) -> str:
         """Return the name in the restored stack, or "" if two stacks would share the object."""

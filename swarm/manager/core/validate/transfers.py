@@ -231,12 +231,12 @@ def new_restore(
         backup, doubts = listing.find(request.backup_id), []
     else:
         backup, doubts = choose_latest(subject, listing, found, target)
-    replaced = subject
-    source_by_name = match_volumes(subject, backup)
     if request.as_name:
         check_volume_name(request.as_name)
         replaced = Subject(view, request.as_name, request.to_node)
         source_by_name = {replaced.name: subject.source_in(backup)}
+    else:
+        replaced, source_by_name = subject, match_volumes(subject, backup)
     transfer = restore_row(replaced, key, (target, repository), backup, source_by_name)
     gaps = _list_gaps(replaced, transfer.volumes)
     transfer.warning = " ".join([*doubts, *gaps, *_list_newer_data(replaced)])
