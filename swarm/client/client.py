@@ -529,7 +529,8 @@ class Transfers(_Calls):
 
     def create_set(self, request: api.CreateTransferRequest) -> Sequence[api.TransferView]:
         """Start the backup or restore of a stack, and return one transfer for each part."""
-        return self._request(request).parts
+        answer = self._request(request)
+        return answer.parts or [answer.transfer]  # A manager of 0.2.0 sends no parts.
 
     def _request(self, request: api.CreateTransferRequest) -> api.CreateTransferResponse:
         work_s = REPOSITORY_WORK_S_MAX if request.kind == api.TRANSFER_KIND_RESTORE else 0.0
