@@ -585,6 +585,30 @@ async def test_subpath_cannot_leave_its_volume(runtime: Runtime):
     assert await first_line(runtime, "late") == b"mine\n"
 
 
+async def test_missing_subpath_is_created_only_in_its_volume(runtime: Runtime, tmp_path: Path):
+    name, other = f"parts{next(numbers)}", f"parts{next(numbers)}"
+
+    def created(subpath: str, target: str = "/v", **fields: Any) -> list[api.Mount]:
+        return part_of(name, subpath, target, bind_create_source=True, **fields)
+
+    script = f"cd /v; mkdir -m 700 old; echo hi >file; ln -s old now; ln -s {tmp_path} out"
+    await run_script(runtime, f"{script}; ln -s /w side", mounts=created("."))
+    mounts = [
+        *created("now/a/b", read_only=True),
+        *created("old", "/old"),
+        *created("file", "/file", read_only=True),
+    ]
+    shown = await run_script(runtime, "stat -c %a:%u /old /old/a /v; cat /file", mounts=mounts)
+    assert shown == ["700:0", "755:0", "755:0", "hi"]
+
+    for subpath in ("out/new", "side/new", "file/new"):
+        mounts = [*created(subpath), *part_of(other, target="/w")]
+        with pytest.raises((RuntimeRefused, RuntimeFailed)):
+            await run_script(runtime, "true", mounts=mounts)
+    assert not (tmp_path / "new").exists()
+    assert await run_script(runtime, "ls /v", mounts=part_of(other)) == []
+
+
 async def test_volume_is_in_use_while_a_task_has_its_subpath(runtime: Runtime):
     name = f"parts{next(numbers)}"
     await run_script(runtime, "mkdir /v/a; touch /v/a/mine /v/key", mounts=part_of(name))

@@ -263,9 +263,13 @@ class Mount(_message.Message):
     tmpfs_size_bytes: _builtins.int
     tmpfs_mode: _builtins.int
     bind_create_source: _builtins.bool
-    """Create a bind mount's source as a folder if it is missing on the node, as `docker run -v` does."""
+    """Create a bind mount's source as a folder if it is missing on the node, as `docker run -v` does.
+    For a volume, create its missing `volume_subpath` in the same way.
+    """
     volume_subpath: _builtins.str
-    """Mount only this file or folder of a named volume. The path is relative, and must exist."""
+    """Mount only this file or folder of a named volume. The path is relative. It must exist,
+    unless `bind_create_source` is set.
+    """
     @_builtins.property
     def volume_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property

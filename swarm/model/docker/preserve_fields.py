@@ -84,9 +84,9 @@ def _preserve_host_access(container: api.ContainerSpec, before: api.ContainerSpe
     privileges, profile = container.privileges, before.privileges.apparmor_profile
     if profile and not (privileges.apparmor_mode or privileges.apparmor_profile):
         privileges.apparmor_profile = profile
-    created = {mount.source for mount in before.mounts if mount.bind_create_source}
+    created = {(old.source, old.target) for old in before.mounts if old.bind_create_source}
     for mount in container.mounts:
-        mount.bind_create_source |= mount.source in created
+        mount.bind_create_source |= (mount.source, mount.target) in created
 
 
 def _preserve_mount_options(mounts: Sequence[api.Mount], before: Sequence[api.Mount]) -> None:

@@ -147,6 +147,10 @@ def _complete_mount(mount: api.Mount, identity: Identity) -> None:
     """Fill in a mount's defaults, and label a named volume as belonging to this cluster."""
     if is_named_volume(mount):
         mount.volume_labels[CLUSTER_LABEL] = identity.cluster_id
+    if mount.type != api.MOUNT_TYPE_BIND:
+        mount.bind_create_source = (
+            False  # Docker refuses this, so we create subpaths ourselves.
+        )
     if mount.volume_options:
         mount.volume_driver = mount.volume_driver or "local"
     if mount.type == api.MOUNT_TYPE_TMPFS:

@@ -41,23 +41,27 @@ class DockerContents:
     async def check_account_files(self) -> None:
         """Raise RuntimeRefused if runc would wait forever when it reads the users and groups."""
         for name in ACCOUNT_FILES:
-            found = await self._stat_path(name)
+            found = await self._stat_if_possible(name)
             real_path = found.link_target or name
             if found.link_target:
-                found = await self._stat_path(real_path)
+                found = await self._stat_if_possible(real_path)
             check_account_file(name, real_path, found.mode)
 
     async def check_dev_null(self) -> None:
         """Raise RuntimeRefused if a volume could lead runc from /dev/null to a kernel's setting."""
-        if (await self._stat_path("/dev/null")).link_target:
+        if (await self._stat_if_possible("/dev/null")).link_target:
             raise RuntimeRefused("The container's /dev/null must not be a link.", "image")
 
-    async def _stat_path(self, path: str) -> api.PathStat:
+    async def _stat_if_possible(self, path: str) -> api.PathStat:
         """Return a file's metadata, which is empty if Docker can't tell."""
         with suppress(PathNotFound, RuntimeFailed, RuntimeRefused):
-            async with self._request_archive("HEAD", path) as response:
-                return path_stat_from_header(response.headers[PATH_STAT_HEADER])
+            return await self.stat_path(path)
         return api.PathStat()
+
+    async def stat_path(self, path: str) -> api.PathStat:
+        """Return a file's metadata, or raise PathNotFound."""
+        async with self._request_archive("HEAD", path) as response:
+            return path_stat_from_header(response.headers[PATH_STAT_HEADER])
 
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
         async with self._request_archive("PUT", path, archive):

@@ -1,14 +1,18 @@
-"""Mounts subpaths of volumes for engines before Docker 26, which would mount the whole volume.
+"""Creates missing subpaths of volumes, and mounts subpaths for engines before Docker 26.
 
-We mount the subpath on the node, and give only that to the task's container. The container also
-names the whole volume, so that the engine doesn't prune it as unused.
+These engines would mount the whole volume. So we mount the subpath on the node, and give only that
+to the task's container. The container also names the whole volume, so that the engine doesn't prune
+it as unused.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterable, Iterator
+import tarfile
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -18,11 +22,12 @@ from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.volumes import is_named_volume
 from swarm.worker.runtime.docker.container_config import container_config
+from swarm.worker.runtime.docker.contents import DockerContents
 from swarm.worker.runtime.docker.errors import is_name_conflict
 from swarm.worker.runtime.docker.podman import is_podman
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
-from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, PathNotFound, RuntimeRefused, TaskRun
 
 _T = TypeVar("_T")
 _FIRST_API_WITH_SUBPATHS = (1, 45)
@@ -45,9 +50,10 @@ class Subpaths:
                 "or start swarmd with `--runtime oci`.",
                 "mounts",
             )
+        if not self._engine_has_subpaths() or any(map(_creates_subpath, mounts)):
+            await self._create_volumes(run, image)
         if self._engine_has_subpaths():
             return mounts
-        await self._create_volumes(run, image)
         return [
             *[await self._replace(run.task_id, m) if m.volume_subpath else m for m in mounts],
             *_list_references(mounts),
@@ -74,19 +80,27 @@ class Subpaths:
         return f"swarm-volumes-{self._identity.cluster_id}-{task_id}"
 
     async def _create_volumes(self, run: TaskRun, image: str) -> None:
-        """Make the engine create and fill the task's volumes, by creating a temporary container."""
+        """Make the engine create the task's volumes and subpaths, in a temporary container."""
         volumes = list(map(copy_with, filter(is_named_volume, run.container.mounts)))
+        subpath_by_target: dict[str, str] = {}
         for number, volume in enumerate(volumes):
             if volume.volume_subpath:
-                volume.volume_subpath, volume.target = "", f"/.swarm-volume-{number}"
+                volume.target, volume.read_only = f"/.swarm-volume-{number}", False
+                if volume.bind_create_source:
+                    subpath_by_target[volume.target] = volume.volume_subpath
+                volume.volume_subpath = ""
         helper = TaskRun(run.task_id, "", api.ContainerSpec(command=["none"], mounts=volumes))
         config = container_config(helper, self._identity, (), image)
         config["Labels"] = {CLUSTER_LABEL: ""}  # The runtime must not list it as a task.
+        name = self._helper_name(run.task_id)
         try:
-            await self._docker().containers.create(config, name=self._helper_name(run.task_id))
+            await self._docker().containers.create(config, name=name)
         except DockerError as error:
             if not is_name_conflict(error):
                 raise
+        for target, subpath in subpath_by_target.items():
+            with suppress(PathNotFound):  # A link leads nowhere, so mounting the subpath fails.
+                await _create_subpath(DockerContents(self._docker(), name), Path(target), subpath)
         await self._remove_helper(run.task_id)
 
     async def _replace(self, task_id: str, mount: api.Mount) -> api.Mount:
@@ -120,6 +134,34 @@ class Subpaths:
     async def _run_in_thread(self, function: Callable[..., _T], *arguments: object) -> _T:
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._mounts.threads, function, *arguments)
+
+
+def _creates_subpath(mount: api.Mount) -> bool:
+    return bool(mount.volume_subpath) and mount.bind_create_source
+
+
+async def _create_subpath(helper: DockerContents, volume: Path, subpath: str) -> None:
+    """Create the missing folders of a subpath, in a container that mounts the whole volume.
+
+    The engine resolves links inside the container, so they can't lead to the node's files.
+    """
+    folder = volume
+    for name in Path(subpath).parts:
+        try:
+            found = await helper.stat_path(str(folder / name))
+        except PathNotFound:
+            found = api.PathStat()
+            await helper.write_files(str(folder), _pack_folder(name))
+        folder = Path(found.link_target or folder / name)
+        if not folder.is_relative_to(volume):
+            return  # Mounting the subpath fails, and gives the reason.
+
+
+async def _pack_folder(name: str) -> AsyncIterator[bytes]:
+    """Yield an archive with one empty folder, which root owns and all can read."""
+    entry = tarfile.TarInfo(name)
+    entry.type, entry.mode, entry.mtime = tarfile.DIRTYPE, 0o755, int(time.time())
+    yield entry.tobuf() + bytes(2 * tarfile.BLOCKSIZE)
 
 
 def _list_references(mounts: Iterable[api.Mount]) -> Iterator[api.Mount]:

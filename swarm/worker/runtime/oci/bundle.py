@@ -7,7 +7,6 @@ import os
 import re
 import shutil
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -31,6 +30,7 @@ from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.root import (
     check_account_files,
+    create_folder,
     mount_overlay,
     read_inside,
     resolve_inside,
@@ -220,7 +220,7 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
     for number, mount in sorted(enumerate(run.container.mounts), key=lambda m: m[1].volume_subpath):
         if mount.type == api.MOUNT_TYPE_BIND:
             if _creates_source(mount):
-                _create_host_folder(Path(mount.source))
+                create_folder(Path(mount.source))
             propagation = mount.bind_propagation or "rprivate"
             _check_propagation(Path(mount.source), propagation)
             binds.append(BindMount(mount.source, mount.target, mount.read_only, propagation))
@@ -258,22 +258,6 @@ def _check_propagation(source: Path, propagation: str) -> None:
             f"{propagation} needs. Run `mount --make-rshared {holder.point}` on the node.",
             "mounts",
         )
-
-
-def _create_host_folder(path: Path) -> None:
-    """Create a missing folder and its parents as Docker does, owned by root and readable by all."""
-    for folder in reversed((path, *path.parents)):
-        if not folder.exists():
-            # Use file descriptors and O_NOFOLLOW, because a container that mounts a parent folder
-            # could replace the new folder with a symlink before we change its mode and owner.
-            with ExitStack() as opened, suppress(FileExistsError):
-                parent = os.open(folder.parent, os.O_DIRECTORY)
-                opened.callback(os.close, parent)
-                os.mkdir(folder.name, dir_fd=parent)
-                made = os.open(folder.name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
-                opened.callback(os.close, made)
-                os.fchmod(made, 0o755)
-                os.chown(made, 0, 0)
 
 
 def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[BindMount]:

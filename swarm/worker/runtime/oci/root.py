@@ -8,7 +8,7 @@ import itertools
 import os
 import shutil
 import stat
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from swarm.host.trees import tree_bytes
@@ -128,6 +128,22 @@ def open_without_links(root: Path, inside: Path, opened: ExitStack) -> Path:
         if stat.S_ISLNK(os.fstat(descriptor).st_mode):
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
     return Path(f"/proc/self/fd/{descriptor}")
+
+
+def create_folder(path: Path) -> None:
+    """Create a missing folder and its parents as Docker does, owned by root and readable by all."""
+    for folder in reversed((path, *path.parents)):
+        if not folder.exists():
+            # Use file descriptors and O_NOFOLLOW, because a container that mounts a parent folder
+            # could replace the new folder with a symlink before we change its mode and owner.
+            with ExitStack() as opened, suppress(FileExistsError):
+                parent = os.open(folder.parent, os.O_DIRECTORY)
+                opened.callback(os.close, parent)
+                os.mkdir(folder.name, dir_fd=parent)
+                made = os.open(folder.name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+                opened.callback(os.close, made)
+                os.fchmod(made, 0o755)
+                os.chown(made, 0, 0)
 
 
 def read_inside(root: Path, path: str) -> str:

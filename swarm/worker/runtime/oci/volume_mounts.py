@@ -26,6 +26,7 @@ from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.oci.root import (
     MS_BIND,
+    create_folder,
     is_empty,
     mount_file_system,
     open_without_links,
@@ -37,7 +38,7 @@ from swarm.worker.runtime.port import Identity, RuntimeRefused
 _MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
 # A volume contains this file while it is being filled with the image's files.
 _COPYING = ".swarm-copying"
-# This file is beside the mount point of a subpath, and names its volume and the subpath.
+# This file is next to the mount point of a subpath, and says how to mount the subpath again.
 _ORIGIN = "origin.json"
 # This file is beside the mount point of a volume that binds a folder, and has its options.
 _BIND = "bind.json"
@@ -121,8 +122,9 @@ class VolumeMounts:
         with self._lock_of(self._folder_for(volume.source)), _subpath_errors(volume):
             self._add_user(folder, task_id)
             if target not in read_host_mounts():
-                (folder / _ORIGIN).write_text(json.dumps([str(root), volume.volume_subpath]))
-                _bind_subpath(root, volume.volume_subpath, target)
+                subpath, create = volume.volume_subpath, volume.bind_create_source
+                (folder / _ORIGIN).write_text(json.dumps([str(root), subpath, create]))
+                _bind_subpath(root, subpath, target, create=create)
             if target.is_dir():
                 _fill_if_empty(target, content)
         return target
@@ -130,7 +132,7 @@ class VolumeMounts:
     def rebind(self, folders: Collection[Path]) -> None:
         """Mount these folders and their subpaths again, because they have been replaced.
 
-        If a subpath is missing now, its task can't start.
+        If a subpath is missing now, its task can't start, unless the mount may create it.
         """
         roots = set(folders)
         for record in list(self._directory.glob(f"*/{_BIND}")):
@@ -144,11 +146,11 @@ class VolumeMounts:
         for origin in list(self._directory.glob(f"*/{_ORIGIN}")):
             target = origin.with_name("data")
             with self._lock_of(origin.parent), suppress(OSError, ValueError, RecursionError):
-                root, subpath = json.loads(origin.read_text())
+                root, subpath, *create = json.loads(origin.read_text())  # 0.2.0 wrote two values.
                 if Path(root).resolve() in roots:
                     unmount(target)
                     _remove_mount_point(target)
-                    _bind_subpath(Path(root), subpath, target)
+                    _bind_subpath(Path(root), subpath, target, create=any(create))
 
     def is_user(self, task_id: str) -> bool:
         """Return True if the task has a mounted volume. This doesn't block."""
@@ -205,15 +207,22 @@ def _subpath_errors(volume: api.Mount) -> Generator[None]:
         raise RuntimeRefused(f"Can't mount {what}: {why}", "mounts") from None
 
 
-def _bind_subpath(root: Path, subpath: str, target: Path) -> None:
-    """Bind a file or folder of a volume at `target`. Raise ValueError if it is outside."""
+def _bind_subpath(root: Path, subpath: str, target: Path, *, create: bool = False) -> None:
+    """Bind a file or folder of a volume at `target`. Raise ValueError if it is outside.
+
+    With `create`, a missing subpath becomes a folder.
+    """
     root = root.resolve(strict=True)
     source = Path(os.path.realpath(root / subpath))
     if not source.is_relative_to(root):
         raise ValueError("a link leads out of the volume. Replace it with a relative link.")
+    inside = source.relative_to(root)
+    # A container may have changed the path since the check, so use only what we have opened.
+    for folder in reversed((inside, *inside.parents)) if create else ():
+        with ExitStack() as opened:
+            create_folder(open_without_links(root, folder.parent, opened) / folder.name)
     with ExitStack() as opened:
-        # A container may have changed the path since the check, so mount what we have opened.
-        pinned = open_without_links(root, source.relative_to(root), opened)
+        pinned = open_without_links(root, inside, opened)
         if pinned.is_dir():
             target.mkdir(exist_ok=True)
         else:

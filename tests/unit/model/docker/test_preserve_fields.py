@@ -83,6 +83,18 @@ def test_host_access_outlives_a_client_that_drops_it() -> None:
     assert spec == current
 
 
+def test_only_the_same_mount_keeps_creating_its_subpath() -> None:
+    current = api.ServiceSpec()
+    mounts, kind = current.task.container.mounts, api.MOUNT_TYPE_VOLUME
+    mounts.add(type=kind, source="data", target="/all")
+    mounts.add(type=kind, source="data", target="/db", volume_subpath="db", bind_create_source=True)
+    body = _written(current)
+    del body["TaskTemplate"]["ContainerSpec"]["Mounts"][1]["BindOptions"]
+    spec = service_spec_from_json(body)
+    preserve_service_fields(spec, current)
+    assert spec.task.container.mounts == mounts
+
+
 def test_fields_sent_by_the_client_are_changed() -> None:
     current = _full()
     body = _written(current, Mode={"Replicated": {"Replicas": 7}})
