@@ -1,7 +1,11 @@
 """Test machines built from Linux namespaces and connected by one virtual switch.
 
 Each has its own file system, address, processes, hostname and init. Cutting a machine's power kills
-all its processes. Its file system is a writable overlay on the real one. This needs root.
+all its processes. This needs root.
+
+A machine's file system is a writable overlay on the real one, so it has the system and our code. It
+has empty folders in the place of /tmp, /var/tmp and examples/. So it sees neither a test's
+`tmp_path` nor another machine's files, unless the test passes `shared` or calls `copy_folder`.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 import os
 import secrets
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -21,9 +26,10 @@ from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.oci import cgroup
 from tests.support.gate import count_daemons
 from tests.support.needs import OCI, require
-from tests.support.paths import ROOT
+from tests.support.paths import EXAMPLES, ROOT
 
 _NEEDED = shlex.join(sorted({str(ROOT), sys.prefix, sys.base_prefix}))
+_TEMPORARY = shlex.join(sorted({"/tmp", "/var/tmp", os.path.realpath(tempfile.gettempdir())}))
 # The host's init dies with the test process, and takes all the host's processes with it.
 _UNSHARE = ("setpriv", "--pdeathsig", "KILL", "--", "unshare", "--mount", "--net", "--uts", "--pid")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -34,15 +40,23 @@ mkdir {upper}/files {upper}/work
 mount -t overlay -o lowerdir=/,upperdir={upper}/files,workdir={upper}/work host {root}
 mkdir {root}/var/lib/swarm
 mount --bind {state} {root}/var/lib/swarm
-# What lies on a file system of its own is not in /'s layer.
+hide() {{
+    mkdir -p {root}$1
+    mount --bind "$(mktemp -d -p {private})" {root}$1
+    chmod $2 {root}$1
+}}
+for path in {temporary}; do hide $path 1777; done
+# Our code is missing if it is in a hidden folder, or on another file system than /.
 number=0
 for path in {needed}; do
-    [ "$(stat -c %m "$path")" != / ] || continue
+    [ -z "$(ls -A {root}$path 2>/dev/null)" ] || continue
     number=$((number + 1))
     mkdir -p {root}$path {upper}/more$number/files {upper}/more$number/work
     layers=lowerdir=$path,upperdir={upper}/more$number/files,workdir={upper}/more$number/work
     mount -t overlay -o $layers more {root}$path
 done
+hide {examples} 755
+for path in {shared}; do mkdir -p {root}$path; mount --bind $path {root}$path; done
 mount -t proc proc {root}/proc
 mount --rbind /sys {root}/sys
 mount --rbind /dev {root}/dev
@@ -63,17 +77,21 @@ wait
 
 
 class Machine:
-    def __init__(self, folder: Path, name: str, address: str) -> None:
+    def __init__(self, folder: Path, name: str, address: str, shared: Sequence[Path]) -> None:
         self.name, self.address = name, address
         self._folder = folder / name
         # This folder is the machine's /var/lib/swarm. It stays when the power is cut.
         self.state = self._folder / "state"
-        for part in ("upper", "root", "state"):
+        parts = ("upper", "root", "state", "private")
+        for part in parts:
             (self._folder / part).mkdir(parents=True)
         script = _INIT.format(
             name=name,
             needed=_NEEDED,
-            **{part: self._folder / part for part in ("upper", "root", "state")},
+            temporary=_TEMPORARY,
+            examples=EXAMPLES,
+            shared=shlex.join(map(str, shared)),
+            **{part: self._folder / part for part in parts},
         )
         self._errors = (self._folder / "errors").open("w+")
         self._unshare = subprocess.Popen(
@@ -110,6 +128,10 @@ class Machine:
         """Return the path at which this process sees a file of the host."""
         return Path(f"/proc/{self.init}/root{path}")
 
+    def copy_folder(self, folder: Path) -> None:
+        """Give this host a copy of a folder of the real machine, at the same path."""
+        shutil.copytree(folder, self.path(str(folder)), symlinks=True, dirs_exist_ok=True)
+
     def cut_power(self) -> None:
         os.kill(self.init, signal.SIGKILL)
         self._unshare.wait()
@@ -132,9 +154,12 @@ class Machine:
 
 
 class Machines:
-    """Hosts with addresses from 10.77.0.1 up, on a switch in its own network namespace."""
+    """Hosts with addresses from 10.77.0.1 up, on a switch in its own network namespace.
 
-    def __init__(self, names: Sequence[str]) -> None:
+    All hosts can read and write the real machine's folders in `shared`, as if on a file server.
+    """
+
+    def __init__(self, names: Sequence[str], shared: Sequence[Path] = ()) -> None:
         require(*OCI, "curl", "ps")
         self._scratch = tempfile.TemporaryDirectory(
             prefix="swarm-hosts-", dir=_find_scratch_folder()
@@ -151,7 +176,7 @@ class Machines:
         self.all: dict[str, Machine] = {}
         try:
             for number, name in enumerate(names, 1):
-                self.all[name] = Machine(self.folder, name, f"10.77.0.{number}")
+                self.all[name] = Machine(self.folder, name, f"10.77.0.{number}", shared)
                 self._plug_in(self.all[name], number)
             known = "".join(f"{machine.address} {machine.name}\n" for machine in self.all.values())
             for machine in self.all.values():

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.machines import Machine, Machines
-from tests.support.paths import ROOT
+from tests.support.paths import EXAMPLES, ROOT
 
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
@@ -105,8 +105,12 @@ class Shell:
 
 
 def installed_machines(names: Sequence[str]) -> Machines:
-    """Start fresh machines that have this checkout, and its packages where pip puts them."""
+    """Start fresh machines that have this checkout, and its packages where pip puts them.
+
+    Only the first machine has examples/, because a reader deploys from one machine.
+    """
     made = Machines(names)
+    made.all[names[0]].copy_folder(EXAMPLES)
     for machine in made.all.values():
         machine.run("ln", "-s", sys.prefix, "/opt/swarm")
         machine.run("ln", "-s", str(ROOT), "/root/swarm")

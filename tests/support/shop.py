@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.support.cluster import Cluster
 from tests.support.debian_images import write_debian_image, write_postgres_image
-from tests.support.paths import ROOT
+from tests.support.paths import EXAMPLES
 
 PORT = 8091
 
@@ -30,7 +30,7 @@ def load_shop_images(cluster: Cluster, scratch: Path) -> None:
     archive.unlink()
 
 
-def copy_shop(folder: Path, source: Path = ROOT / "examples" / "shop") -> Path:
+def copy_shop(folder: Path, source: Path = EXAMPLES / "shop") -> Path:
     """Copy the shop as `git clone` would, with new times. Return the folder."""
     return shutil.copytree(source, folder, copy_function=shutil.copy)
 

@@ -99,6 +99,7 @@ def test_source_sends_about_one_copy_despite_bad_peers(six: dict[str, Any], tmp_
     big = Entry("big", os.urandom(MEGABYTES << 20))
     write_archive(archive, "big:1", [big], {})
     all_hosts = list(six.values())
+    all_hosts[0].copy_folder(tmp_path)
     with ThreadPoolExecutor(6) as pool:
         first = pool.submit(Node, all_hosts[0], root, archive=str(archive))
         others = [pool.submit(Node, host, root) for host in all_hosts[1:5]]

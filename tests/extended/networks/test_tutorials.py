@@ -11,10 +11,9 @@ import pytest
 
 from tests.support.networks.lab import Lab, Node, Task
 from tests.support.networks.settings import runs_on
-from tests.support.paths import ROOT
+from tests.support.paths import EXAMPLES
 from tests.support.waiting import WAIT_S, until
 
-EXAMPLES = ROOT / "examples"
 PROGRAMS = Path(sys.executable).parent
 SOCKET = "/run/engine-api.sock"
 DOCKER = f"docker -H unix://{SOCKET}"
@@ -65,6 +64,7 @@ def list_custom_networks(lab: Lab) -> set[str]:
 @runs_on("oci", "docker")
 @pytest.mark.parametrize("script", sorted(path.name for path in EXAMPLES.glob("*.sh")))
 def test_example_script_runs_and_cleans_up(lab: Lab, script: str) -> None:
+    lab.managers[0].machine.copy_folder(EXAMPLES)
     output = lab.managers[0].shell(f"PATH={PROGRAMS}:$PATH sh {EXAMPLES / script}")
     for expected in OUTPUT_BY_SCRIPT[script]:
         assert expected in output
@@ -111,6 +111,7 @@ def test_docker_py_manages_networks(lab: Lab, manager: Node) -> None:
 
 @runs_on("oci")
 def test_docker_cli_deploys_the_voting_app(lab: Lab, manager: Node) -> None:
+    manager.machine.copy_folder(EXAMPLES)
     deploy = f"{DOCKER} stack deploy -c {EXAMPLES}/voting-app.yaml voting"
     manager.shell(deploy)
     assert list_custom_networks(lab) == {"voting_frontend", "voting_backend"}

@@ -6,7 +6,7 @@ import sys
 from tests.e2e.test_shop_data import Shop, is_down, pytestmark
 from tests.support.networks.lab import start_lab
 from tests.support.pages import blocks_of
-from tests.support.paths import ROOT
+from tests.support.paths import EXAMPLES
 from tests.support.waiting import until
 
 __all__ = ["pytestmark"]
@@ -16,7 +16,7 @@ IN_TERMINAL = "import os, pty, sys; sys.exit(bool(pty.spawn(['sh', '-ec', sys.ar
 
 
 def test_shop_returns_with_its_orders() -> None:
-    blocks = [block.text for block in blocks_of(ROOT / "examples" / "shop" / "README.md")]
+    blocks = [block.text for block in blocks_of(EXAMPLES / "shop" / "README.md")]
     (back_up,) = (text for text in blocks if "stack backup" in text)
     (restore,) = (text for text in blocks if "stack restore" in text)
     assert len(restore.splitlines()) <= 3

@@ -173,6 +173,7 @@ class Lab:
         self.client = Client.from_env({}, hosts=self._urls)
 
     def swarmctl(self, arguments: str) -> str:
+        """Run swarmctl as a client that sees `tmp_path` and examples/, which the nodes don't."""
         return self.outside.run(f"SWARM_HOST={','.join(self._urls)} {_SWARMCTL} {arguments}")
 
     def create_service(self, name: str, flags: str) -> None:
@@ -248,14 +249,16 @@ def start_lab(
     managers: int = 3,
     workers: int = 2,
     start_node: Callable[[Node, str], None] = Node.start_swarmd,
+    shared: Sequence[Path] = (),
 ) -> Generator[Lab]:
     """Yield a cluster of the machines n1, n2 and so on, and remove it afterwards.
 
     `start_node` gets each machine and the runtime. It can change the machine before swarmd starts.
     The outside machine runs the test server, and a DNS server that knows `OUTSIDE_NAME`.
+    Each machine has its own disk, except for the folders in `shared`.
     """
     names = [f"n{number + 1}" for number in range(managers + workers)]
-    with use_machines(Machines([*names, "outside"])) as (*nodes, outside):
+    with use_machines(Machines([*names, "outside"], shared)) as (*nodes, outside):
         start_name_server(outside, nodes)
         outside.spawn("server", f"env TASK_ID=outside {sys.executable} {SERVER}")
         for node in nodes:
