@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from swarm.compose import dotenv, envfile
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.project import Contents, Note
+from swarm.compose.project import Contents
 from swarm.compose.reading import Files
 from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
@@ -77,38 +77,28 @@ class Environment:
 
     def read_contents(
         self, sections: Variables[str, dict[str, Mapping]], services: Variables[str, Mapping]
-    ) -> tuple[Contents, list[Note]]:
+    ) -> Contents:
         """Read the contents of the project's secrets and configs.
 
         An unreadable secret or config raises ComposeError if a service uses it. Otherwise it is
-        removed from `sections` with a warning.
+        removed from `sections`.
         """
         found: Contents = {}
-        left_out: list[Note] = []
         for section in _FILES:
             needed = {n for service in services.values() for n in source_names(service, section)}
             for name, node in [*sections[section].items()]:
                 try:
                     content = self._read_content(node)
-                except ComposeError as error:
+                except ComposeError:
                     if name in needed:
                         raise
                     del sections[section][name]
-                    text = (
-                        f"{section}.{name} is ignored, because no service uses it: {error.reason}"
-                    )
-                    left_out.append(Note(error.place, text))
                     continue
                 if content is not None:
                     found[section, name] = content
                 elif name not in needed and not _GIVEN & node.entries.keys():
                     del sections[section][name]
-                    text = (
-                        f"{section}.{name} is ignored, because no service uses it and it has "
-                        "no content"
-                    )
-                    left_out.append(Note(node.place, text))
-        return found, left_out
+        return found
 
     def read_seccomp_profiles(self, services: Iterable[Mapping], folder: str) -> Contents:
         """Read the seccomp profiles named in `security_opt`. Raise ComposeError if a read fails."""

@@ -1,12 +1,12 @@
 """Typed access to the keys of a Compose mapping.
 
-Keys that are never read produce a warning or an error, so nothing is silently ignored.
+A key that is never read is an error, unless unsupported.py lets us ignore it.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from fractions import Fraction
 from math import isfinite
 from typing import TypeVar
@@ -23,7 +23,7 @@ from swarm.compose.tree import (
     as_text,
     to_plain,
 )
-from swarm.compose.unsupported import Ignored, Refused, Rules
+from swarm.compose.unsupported import IGNORED, Ignored, Refused, Rule, Rules
 from swarm.model.docker.enum_names import EnumNames, Member
 from swarm.model.units import NS_PER_HOUR, parse_bytes, parse_cpus, parse_duration
 
@@ -134,8 +134,13 @@ class Fields:
     def error(self, key: str, reason: str) -> ComposeError:
         return ComposeError(self.node.place_of(key), f"{self.path_of(key)} {reason}")
 
-    def note(self, key: str, text: str) -> Note:
-        return Note(self.node.place_of(key), f"{self.path_of(key)} {text}")
+    def note(self, key: str, text: str, item: str = "") -> Note:
+        """Return a note whose text starts with the key."""
+        return Note(self.node.place_of(key), f"{key} {text}", item)
+
+    def note_ignored(self, key: str, rule: Ignored = IGNORED, item: str = "") -> Note:
+        """Return the note that a key is ignored, or only its option `item`."""
+        return Note(self.node.place_of(key), rule.text, item or key)
 
     def unsupported(self, key: str, remedy: str, value: str = "") -> ComposeError:
         """Return the error for a key, or one of its values, that must not be ignored."""
@@ -147,21 +152,28 @@ class Fields:
 
         Keys in nested mappings are included. Raise ComposeError unless `rules` lets us ignore them.
         """
-        notes = [self._ignore_key(key, rules.get(prefix + key, Refused())) for key in self._left]
+        notes = [
+            note
+            for key in self._left
+            for note in self._ignore_key(key, rules.get(prefix + key, Refused()))
+        ]
         for key, inner in self._inner:
             notes += inner.unread_notes(rules, f"{prefix}{key}.")
         return sorted(notes, key=lambda note: note.place.line)
 
-    def _ignore_key(self, key: str, rule: Ignored | Refused) -> Note:
-        if isinstance(rule, Ignored):
-            return self.note(key, f"is ignored: {rule.reason}" if rule.reason else "is ignored")
+    def _ignore_key(self, key: str, rule: Rule) -> Iterator[Note]:
         node = self._left[key]
-        if isinstance(node, Scalar):
-            if node.text and not re.fullmatch(rule.harmless, node.spelling or node.text):
-                raise self.unsupported(key, rule.remedy, f"the value {node.spelling or node.text}")
-        elif to_plain(node):
+        if rule is None or not (node.text if isinstance(node, Scalar) else to_plain(node)):
+            return
+        if isinstance(rule, Ignored):
+            if to_plain(node) is not False:
+                yield self.note_ignored(key, rule)
+        elif not isinstance(node, Scalar):
             raise self.unsupported(key, rule.remedy)
-        return self.note(key, "is ignored")
+        elif re.fullmatch(rule.harmless, value := node.spelling or node.text):
+            yield self.note_ignored(key)
+        elif not re.fullmatch(rule.default, value):
+            raise self.unsupported(key, rule.remedy, f"the value {value}")
 
     def ignore_rest(self) -> None:
         """Suppress the warnings and errors about this mapping's unread keys."""

@@ -58,8 +58,9 @@ def _shares_namespace(fields: Fields, key: str, notes: list[Note]) -> bool:
     mode = fields.text(key)
     if mode == "none":
         raise fields.unsupported(key, "Remove it to get a private namespace.", "the value none")
-    if mode not in ("", "host", "private"):
-        notes.append(fields.note(key, f"is {mode}, which is ignored: only host is supported"))
+    if mode not in ("", "host", "private", "shareable"):
+        text = "can't be shared with another container. Run both programs in one container."
+        notes.append(fields.note(key, text))
     return mode == "host"
 
 
@@ -91,7 +92,7 @@ def _apply_security_options(
         except ValueError:
             if not _LOOSENING_OPTION.fullmatch(option):
                 raise fields.unsupported("security_opt", "Correct or remove it.", option) from None
-            notes.append(fields.note("security_opt", f"has {option}, which is ignored"))
+            notes.append(fields.note_ignored("security_opt", item=option))
         else:
             if privileges.ByteSize():
                 container.privileges.MergeFrom(privileges)

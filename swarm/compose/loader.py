@@ -34,7 +34,7 @@ _EXTENDS_MAX = 100
 _SECTIONS = ("services", "volumes", "networks", "secrets", "configs")
 _NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
 # The warning to show for each unsupported top-level Compose key.
-_UNUSED = {"models": "models are not supported", "jobs": "use deploy.mode for jobs"}
+_UNUSED = {"models": "Run each model as a service.", "jobs": "Use deploy.mode for jobs."}
 
 
 class Loader:
@@ -289,14 +289,14 @@ class Loader:
             section: chosen.filter_used(section, _section_entries(tree, section))
             for section in _SECTIONS[1:]
         }
-        contents, left_out = environment.read_contents(sections, chosen.services)
+        contents = environment.read_contents(sections, chosen.services)
         contents |= environment.read_seccomp_profiles(services.values(), folder)
         unset = [
-            Note(place, f'The "{variable}" variable is not set. Defaulting to a blank string.')
+            Note(place, "These variables aren't set, so they are empty", variable)
             for variable, place in self._unset.items()
         ]
         unused = [
-            Note(tree.place_of(key), f"{key} is ignored: {why}")
+            Note(tree.place_of(key), f"{key} is ignored. {why}")
             for key, why in _UNUSED.items()
             if key in tree.entries
         ]
@@ -308,7 +308,7 @@ class Loader:
             environment=variables,
             dialect=self._dialect,
             contents=contents,
-            notes=(*unset, *unused, *chosen.notes, *left_out),
+            notes=(*unset, *unused, *chosen.notes),
             unselected=chosen.unselected if self._dialect is Dialect.COMPOSE else (),
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.
             **sections | {"volumes": _section_entries(tree, "volumes")},

@@ -20,11 +20,13 @@ from swarm.model.volumes import apply_tmpfs_option, is_named_volume
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
 # Docker has these mount types, but our runtimes don't. Without the mount, a task's data is lost.
 _UNSUPPORTED_TYPES = ("cluster", "image", "npipe")
-# Ignoring these options of a mount protects no less. A tmpfs has half of the memory by default.
-_HARMLESS_OPTION = re.compile(
-    r"cached|consistent|delegated|default|defaults|r?(bind|private|shared|slave)|U|suid|dev|exec"
-    r"|(no|rel|strict)?(dir)?atime|a?sync|(no)?tmpcopyup|size=([5-9][0-9]|100)%"
+# A program doesn't miss these options of a mount.
+_NEEDLESS_OPTION = re.compile(
+    r"cached|consistent|delegated|defaults?|r?(bind|private)|exec|notmpcopyup"
+    r"|(no|rel|strict)?(dir)?atime|async"
 )
+# Ignoring these options of a mount protects no less. A tmpfs has half of the memory by default.
+_HARMLESS_OPTION = re.compile(r"r?(shared|slave)|U|suid|dev|sync|tmpcopyup|size=([5-9][0-9]|100)%")
 
 
 def apply_mounts(
@@ -55,8 +57,7 @@ def apply_volumes_from(
     for entry in fields.text_list("volumes_from"):
         service, _, mode = entry.partition(":")
         if service not in container_by_service:
-            text = f"has {entry}, which is ignored: name a service"
-            notes.append(fields.note("volumes_from", text))
+            notes.append(fields.note("volumes_from", "is ignored, unless it names a service."))
             continue
         if not set(mode.split(",")) <= {"", "ro", "rw", "z", "Z"}:
             raise fields.unsupported("volumes_from", "Write ro or rw.", f"the mode {mode}")
@@ -68,17 +69,18 @@ def apply_volumes_from(
                 container.mounts.append(mount)
                 container.mounts[-1].read_only |= "ro" in mode.split(",")
             else:
-                text = f"can't share {mount.target} of {service}. Use a named volume."
-                notes.append(fields.note("volumes_from", text))
+                text = "can't share anonymous volumes. Use a named volume for these paths"
+                notes.append(fields.note("volumes_from", text, mount.target))
 
 
 def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Note]) -> api.Mount:
     kind = volume.one_of("type", enum_names.MOUNT_TYPE.by_name)
     for option in filter(None, volume.text("consistency").split(",")):
-        if not _HARMLESS_OPTION.fullmatch(option):
+        if _HARMLESS_OPTION.fullmatch(option):
+            notes.append(volume.note_ignored("consistency", item=f"the mount option {option}"))
+        elif not _NEEDLESS_OPTION.fullmatch(option):
             remedy = "Remove it. For a read-only mount, write ro."
             raise volume.unsupported("", remedy, f"the option {option}")
-        notes.append(volume.note("consistency", f"{option} is ignored"))
     mount = api.Mount(
         source=volume.text("source"),
         target=volume.text("target"),
@@ -116,7 +118,7 @@ def apply_volume(mount: api.Mount, project: Project, names: Names, notes: list[N
     if not is_external:
         # `compose down --volumes` finds the stack's volumes by this label.
         mount.volume_labels[STACK_LABEL] = names.stack
-    notes += [note for note in fields.unread_notes({}) if note not in notes]
+    notes += fields.unread_notes({})
 
 
 def _parse_tmpfs(line: str, fields: Fields, notes: list[Note]) -> api.Mount:
@@ -130,10 +132,10 @@ def _parse_tmpfs(line: str, fields: Fields, notes: list[Note]) -> api.Mount:
                 mount.tmpfs_size_bytes = parse_bytes(value)
             elif key == "mode":
                 mount.tmpfs_mode = int(value, 8)
-            elif not apply_tmpfs_option(mount, option):
-                if not _HARMLESS_OPTION.fullmatch(option):
-                    raise fields.unsupported("tmpfs", "Remove it, or set a size like 64m.", option)
-                notes.append(fields.note("tmpfs", f"has the option {option}, which is ignored"))
+            elif _HARMLESS_OPTION.fullmatch(option):
+                notes.append(fields.note_ignored("tmpfs", item=f"the mount option {option}"))
+            elif not (apply_tmpfs_option(mount, option) or _NEEDLESS_OPTION.fullmatch(option)):
+                raise fields.unsupported("tmpfs", "Remove it, or set a size like 64m.", option)
         except ValueError:
             raise fields.error("tmpfs", f"has {option}, which is not a valid {key}") from None
     return mount

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network
 
 from swarm import api
@@ -17,6 +17,7 @@ from swarm.model.limits import AUX_ADDRESSES_MAX
 from swarm.model.networks import (
     ALIAS,
     DOCKER_OPTION_PREFIX,
+    HOST,
     OVERLAP_OPTION,
     PREDEFINED,
     PREFIX_LENGTH_MAX,
@@ -93,7 +94,7 @@ def _apply_driver_options(
 ) -> None:
     for key, value in settings.text_map("driver_opts").items():
         if key == _INTERFACE_NAME_OPTION:
-            notes.append(settings.note("driver_opts", f"{key} is ignored: it is not supported"))
+            notes.append(settings.note_ignored("driver_opts", item=key))
         elif key.startswith(DOCKER_OPTION_PREFIX):
             raise settings.unsupported("driver_opts", "Remove it, or use sysctls.", key)
         else:
@@ -118,7 +119,21 @@ def parse_networks(
         notes += fields.unread_notes(
             unsupported.EXTERNAL_NETWORK if is_external else unsupported.NETWORK
         )
+    if any(joined.fixed_address for joined in references):
+        notes += _note_host_mode(project)
     return list(spec_by_name.values())
+
+
+def _note_host_mode(project: Project) -> Iterator[Note]:
+    """Yield a note for each service on the network host. Docker would route it to containers."""
+    for name, service in project.services.items():
+        fields = Fields(service, f"services.{name}")
+        if fields.text("network_mode") == HOST:
+            yield fields.note(
+                "network_mode",
+                "is host, so the service can't reach the fixed addresses of other services. "
+                "Let it use their published ports.",
+            )
 
 
 def _read_definition(project: Project, key: str) -> Fields:
@@ -137,12 +152,12 @@ def _parse_spec(
             "driver", "Remove it to get an overlay network.", f"the value {driver}"
         )
     if fields.boolean("enable_ipv6"):
-        notes.append(fields.note("enable_ipv6", "is ignored: networks have only IPv4"))
+        notes.append(fields.note_ignored("enable_ipv6", unsupported.IPV6))
     options = fields.text_map("driver_opts")
     if option := find_protective_option(options):
         raise fields.unsupported("driver_opts", PROTECTIVE_OPTION_REMEDY, option)
     notes += [
-        fields.note("driver_opts", f"{key} is ignored: only encrypted and allow-overlap count")
+        fields.note_ignored("driver_opts", item=key)
         for key in options
         if key not in (ENCRYPTED_OPTION, OVERLAP_OPTION)
     ]
@@ -164,11 +179,15 @@ def _apply_ipam(
 ) -> None:
     """Set the addresses of a network. `fixed` holds the fixed addresses of its services."""
     if ipam.text("driver") not in ("", "default"):
-        notes.append(ipam.note("driver", "is ignored: only the default driver is supported"))
+        notes.append(ipam.note_ignored("driver", item="ipam.driver"))
     for config in ipam.section_list("config"):
         subnet, gateway = config.text("subnet"), config.text("gateway")
-        if spec.subnet or ":" in subnet:
-            notes.append(config.note("subnet", "is ignored: a network has one IPv4 subnet"))
+        if ":" in subnet:
+            notes.append(config.note_ignored("subnet", unsupported.IPV6))
+            config.ignore_rest()
+        elif spec.subnet:
+            notes.append(config.note("subnet", "is ignored, because a network has only one."))
+            config.ignore_rest()
         else:
             spec.subnet, spec.gateway = subnet, gateway
             if (parsed := _parse_range(subnet)) is not None:
@@ -186,7 +205,7 @@ def _apply_ip_range(
         spec.ip_range = str(ip_range)
     elif written:
         reason = f"it must be a part of {subnet} with at least four addresses"
-        notes.append(config.note("ip_range", f"is ignored: {reason}"))
+        notes.append(config.note("ip_range", f"is ignored, because {reason}."))
 
 
 def _apply_aux_addresses(
@@ -207,7 +226,7 @@ def _apply_aux_addresses(
         else:
             spec.aux_addresses[name] = ip
             continue
-        notes.append(config.note("aux_addresses", f"{name} is ignored: {reason}"))
+        notes.append(config.note("aux_addresses", f"{name} is ignored, because {reason}."))
 
 
 def _parse_range(text: str) -> IPv4Network | None:

@@ -15,17 +15,13 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
     """Add the service's published ports to the spec, or raise ComposeError."""
     # Ignore `expose`, because services on the same network can already reach every port.
     fields.pop_node("expose")
-    path = fields.path_of("ports")
     seen: set[bytes] = set()
     for port in fields.section_list("ports"):
         config = _parse_port(port)
         if config.protocol == api.PROTOCOL_SCTP:
             # Skip SCTP ports with a warning. Otherwise the manager would reject the whole stack.
-            text = (
-                f"{path}: {config.target_port}/sctp is not published. Only tcp and udp are "
-                "supported."
-            )
-            notes.append(Note(port.node.place, text))
+            text = "Only TCP and UDP work, so these ports aren't published"
+            notes.append(Note(port.node.place, text, f"{config.target_port}/sctp"))
             port.ignore_rest()
             continue
         for published in _published_ports(port):

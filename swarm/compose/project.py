@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 from typing import TypeAlias
@@ -9,20 +10,50 @@ from typing import TypeAlias
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import Place
 from swarm.compose.tree import Mapping
+from swarm.model.units import join_names
 
 # The contents of secrets, configs and seccomp profiles, keyed by section and name.
 Contents: TypeAlias = dict[tuple[str, str], bytes]
+# More line numbers would push a note's text off the screen.
+_LINES_SHOWN = 8
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A warning that a Compose setting was ignored or that a default was used."""
+    """A warning about a Compose file that its user should act on.
+
+    Notes with the same text are printed as one line, so the text should name no service.
+    """
 
     place: Place
     text: str
+    # The variable, key or option that the note is about. The line ends with a list of these.
+    item: str = ""
 
     def __str__(self) -> str:
-        return f"{self.place}: {self.text}"
+        return format_notes([self])[0]
+
+
+def format_notes(notes: Iterable[Note]) -> list[str]:
+    """Return one line for each text, such as "compose.yaml:4,9: These keys are ignored: uts"."""
+    notes_by_text: dict[str, list[Note]] = {}
+    for note in notes:
+        notes_by_text.setdefault(note.text, []).append(note)
+    lines: list[str] = []
+    for text, same in notes_by_text.items():
+        places = _format_places([note.place for note in same])
+        items = ", ".join(dict.fromkeys(note.item for note in same if note.item))
+        lines.append(": ".join(filter(None, (places, text, items))))
+    return lines
+
+
+def _format_places(places: list[Place]) -> str:
+    parts: list[str] = []
+    for file in dict.fromkeys(place.file for place in places):
+        numbers = sorted({place.line for place in places if place.file == file and place.line})
+        listed = join_names([str(number) for number in numbers], _LINES_SHOWN, ",")
+        parts.append(f"{file}:{listed}" if listed else file)
+    return ", ".join(parts)
 
 
 @dataclass(frozen=True, slots=True)

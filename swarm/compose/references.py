@@ -8,6 +8,10 @@ from swarm.compose.errors import ComposeError, Place
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping
 
+_NO_START_ORDER = (
+    "depends_on sets no start order, as in Docker Swarm. To wait, add condition: service_healthy."
+)
+
 
 def check_references(project: Project, all_services: dict[str, Mapping]) -> Project:
     """Validate the project's references, and drop optional dependencies that are missing.
@@ -39,12 +43,8 @@ def without_start_order(project: Project, every: dict[str, Mapping]) -> Project:
         needs = as_mapping(service.get("depends_on"), "depends_on")
         ignored = [other for other, how in needs.entries.items() if _is_start_order(how)]
         services[name] = service.with_key("depends_on", needs.without(*ignored))
-        if written := [other for other in ignored if other in dependencies_of(every[name])]:
-            text = (
-                f"services.{name}.depends_on is ignored for {', '.join(written)}, as in Docker "
-                "Swarm. To wait, add condition: service_healthy."
-            )
-            notes.append(Note(service.place_of("depends_on"), text))
+        if dependencies_of(every[name]).keys() & ignored:
+            notes.append(Note(service.place_of("depends_on"), _NO_START_ORDER))
     return replace(project, services=services, notes=tuple(notes))
 
 

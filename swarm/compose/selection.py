@@ -120,10 +120,10 @@ def _without_providers(services: dict[str, Mapping]) -> tuple[dict[str, Mapping]
     notes = tuple(
         Note(
             services[name].place_of("provider"),
-            f"services.{name} is ignored, because providers are not supported and {name} has "
-            "no image",
+            "Providers aren't supported, so these services are left out",
+            name,
         )
-        for name in provided
+        for name in sorted(provided)
     )
     kept = {
         name: _drop_depends(provided, service)

@@ -158,7 +158,7 @@ def _apply_command(
     container.command.extend(entrypoint)
     container.args.extend(command)
     notes += [
-        fields.note(key, "is empty, which is ignored: the image's own is used")
+        fields.note(key, "is empty, so the image's own is used.")
         for key in ("command", "entrypoint")
         if _is_empty(fields, key)
     ]
@@ -260,7 +260,7 @@ def _apply_dependencies(
         condition = one.one_of("condition", CONDITIONS)
         one.pop_node("required")  # check_references has already handled optional dependencies.
         if one.boolean("restart"):
-            notes.append(one.note("restart", "is ignored: services don't restart together"))
+            notes.append(one.note("restart", "is ignored in depends_on. Restart both services."))
         spec.depends_on.append(
             api.ServiceDependency(
                 service_name=names.scoped(name),

@@ -1,4 +1,4 @@
-"""Says which unsupported Compose keys are ignored with a warning, and which refuse the file.
+"""Says which unsupported Compose keys are ignored, which get a warning, and which refuse the file.
 
 A key may be ignored only if that exposes no data or traffic, and lifts no limit. A key that is
 missing from these tables is refused, so a new key of the specification is safe (decision 53).
@@ -12,47 +12,59 @@ from typing import NamedTuple
 
 
 class Ignored(NamedTuple):
-    """A key that protects nothing."""
+    """A key that protects nothing, but that a program may miss."""
 
-    reason: str = ""
+    # The warning, which is followed by all the keys that it applies to.
+    text: str
 
 
 class Refused(NamedTuple):
-    """A key that protects something, unless its value matches the pattern `harmless`."""
+    """A key that protects something, unless its value matches one of two patterns."""
 
     remedy: str = "Remove it."
+    # These values ask for what every container gets.
+    default: str = ""
+    # These values are ignored with a warning.
     harmless: str = ""
 
 
-Rules = Mapping[str, Ignored | Refused]
+# A key with the rule None gets no warning, because its user has nothing to do.
+Rule = Ignored | Refused | None
+Rules = Mapping[str, Rule]
+
+IGNORED = Ignored("These settings are ignored")
+IPV6 = Ignored("Networks have only IPv4, so these settings are ignored")
 
 
-def _ignored(keys: str, reason: str = "") -> dict[str, Ignored | Refused]:
-    return dict.fromkeys(keys.split(), Ignored(reason))
+def _ignored(keys: str) -> dict[str, Rule]:
+    return dict.fromkeys(keys.split(), IGNORED)
 
 
-def _refused(keys: str, remedy: str) -> dict[str, Ignored | Refused]:
+def _silent(keys: str) -> dict[str, Rule]:
+    return dict.fromkeys(keys.split())
+
+
+def _refused(keys: str, remedy: str) -> dict[str, Rule]:
     return dict.fromkeys(keys.split(), Refused(remedy))
 
 
-_ONLY_IPV4 = "networks have only IPv4"
 _ISOLATION = Refused("Remove it to use an ordinary container.", "default|process")
 
 SERVICE: Rules = {
-    **_ignored("pull_policy", "only `compose` uses it"),
-    **_ignored("attach", "only `compose up` uses it"),
-    **_ignored("develop", "only `compose watch` uses it"),
-    **_ignored("domainname", "put the domain in hostname"),
-    **_ignored("annotations", "use labels instead"),
-    **_ignored("external_links", "put both services on the same external network"),
-    **_ignored("cpu_count cpu_percent credential_spec", "it is for Windows"),
-    **_ignored("mac_address models provider pull_refresh_after ports.app_protocol"),
-    **_ignored("volumes.volume.labels volumes.image"),
+    # Only the `compose` commands use these keys.
+    **_silent("attach develop pull_policy pull_refresh_after"),
+    # These keys are for Windows, or only describe something.
+    **_silent("cpu_count cpu_percent credential_spec ports.app_protocol"),
+    # Weights only divide a busy machine among its containers, and are no limits.
+    **_silent("cpu_shares blkio_config.weight blkio_config.weight_device"),
+    # Only a Docker that runs with SELinux needs labels, and only on the folders of its node.
+    **_silent("volumes.bind.selinux"),
+    "domainname": Ignored("Put the domain in hostname, because this key is ignored"),
+    "external_links": Ignored("Use an external network, because this key is ignored"),
+    **_ignored("annotations mac_address models provider volumes.volume.labels volumes.image"),
     # These keys would give a container more than it gets here.
     **_ignored("cpu_rt_period cpu_rt_runtime device_cgroup_rules oom_kill_disable"),
-    **_ignored("cgroup use_api_socket uts volumes.bind.selinux"),
-    # Weights only divide a busy machine among its containers, and are no limits.
-    **_ignored("cpu_shares blkio_config.weight blkio_config.weight_device"),
+    **_ignored("cgroup use_api_socket uts"),
     **_refused(
         "blkio_config.device_read_bps blkio_config.device_read_iops "
         "blkio_config.device_write_bps blkio_config.device_write_iops",
@@ -65,9 +77,9 @@ SERVICE: Rules = {
     **_refused("pre_stop", "Let the entrypoint run the command when it gets the stop signal."),
     "isolation": _ISOLATION,
     "runtime": Refused(
-        "Remove it to use the node's own runtime.", r"runc|crun|nvidia|io\.containerd\.runc\.v2"
+        "Remove it to use the node's own runtime.", r"runc|crun|io\.containerd\.runc\.v2", "nvidia"
     ),
-    "umask": Refused("Set it in the service's entrypoint instead.", "0*|0*2|0+22"),
+    "umask": Refused("Set it in the service's entrypoint instead.", "0+22", "0*|0*2"),
     "userns_mode": Refused("Remove it, and set user to run without root.", "host"),
     "volumes.bind.recursive": Refused(
         "Remove it. A bind includes the mounts below it, and read_only covers them.",
@@ -77,7 +89,7 @@ SERVICE: Rules = {
 
 # These are the settings of a service for one of its networks.
 ATTACHMENT: Rules = {
-    **_ignored("ipv6_address", _ONLY_IPV4),
+    "ipv6_address": IPV6,
     **_ignored("interface_name link_local_ips mac_address priority"),
     # The networks host and none have no use for these keys.
     **_ignored("aliases driver_opts ipv4_address"),
@@ -87,22 +99,28 @@ ATTACHMENT: Rules = {
 
 NETWORK: Rules = {
     **_ignored("ipam.options ipam.config.ip_range ipam.config.aux_addresses"),
-    "enable_ipv4": Refused(f"Remove it, because {_ONLY_IPV4}.", "true"),
+    "enable_ipv4": Refused("Remove it, because networks have only IPv4.", "true"),
 }
 
 EXTERNAL_NETWORK: Rules = {
-    **_ignored("attachable enable_ipv4 enable_ipv6 ipam"),
+    # An external network keeps its own settings.
+    **_silent("attachable enable_ipv4 enable_ipv6 ipam"),
     "internal": Refused("Remove it, and create the external network with --internal.", "false"),
 }
 
 SECRET: Rules = _refused("driver driver_opts", "Remove it to store the secret in the cluster.")
 
 BUILD: Rules = {
-    **_ignored("additional_contexts cache_from cache_to entitlements extra_hosts no_cache_filter"),
-    **_ignored("platforms privileged provenance sbom shm_size ssh"),
-    **_ignored("secrets.uid secrets.gid secrets.mode", "set it in RUN --mount=type=secret"),
+    # These keys don't change the image.
+    **_silent("cache_from cache_to provenance sbom"),
+    **_ignored("additional_contexts entitlements extra_hosts no_cache_filter"),
+    **_ignored("platforms privileged shm_size ssh"),
+    **dict.fromkeys(
+        ("secrets.uid", "secrets.gid", "secrets.mode"),
+        Ignored("Use RUN --mount=type=secret, because these keys of a build's secret are ignored"),
+    ),
     "isolation": _ISOLATION,
-    "network": Refused("Remove it to let the build reach the network.", "default|bridge|host"),
+    "network": Refused("Remove it to let the build reach the network.", "default|bridge", "host"),
     "ulimits": Refused("Run ulimit in the Dockerfile's steps instead."),
 }
 

@@ -49,7 +49,7 @@ def parse_workflow(name: str, service: Mapping, notes: list[Note]) -> Workflow:
     fields = Fields(service.without(*(service.entries.keys() - KEYS)), f"services.{name}")
     pull_policy = fields.text("pull_policy")
     if pull_policy not in _PULL_POLICIES:
-        notes.append(fields.note("pull_policy", "is ignored: use always, missing, never or build"))
+        notes.append(fields.note("pull_policy", "is ignored. Use always, missing, never or build."))
     develop = fields.section("develop")
     rules = [_parse_rule(rule) for rule in develop.section_list("watch")] if develop else []
     workflow = Workflow(fields.boolean("attach") is not False, pull_policy, rules)

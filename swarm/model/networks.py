@@ -18,6 +18,8 @@ PREDEFINED = (HOST, NONE)
 _SLOT_PLACEHOLDER = re.compile(r"\{\{ *\.Task\.Slot *\}\}")
 
 LOCALHOST = "127.0.0.1"
+# In an /etc/hosts entry, this placeholder stands for the node's address as seen from the container.
+HOST_GATEWAY = "host-gateway"
 
 INGRESS_NAME = "ingress"
 INGRESS_SUBNET = "10.255.0.0/16"

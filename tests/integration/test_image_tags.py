@@ -98,7 +98,7 @@ def test_tag_that_is_pushed_again_is_deployed(
     assert [image_of(docker, name) for name in services] == [newest, pinned, pinned]
     assert [cluster.running(name) for name in services] == tasks
     done = cluster.run("service", "create", "-d", "--replicas=0", "--name=new", image)
-    assert "Service new uses the tag" in done.stderr
+    assert "Each service uses the tag" in done.stderr
     assert image_of(docker, "new") == image
     cluster.do("service", "rm", *services, "new")
 

@@ -26,7 +26,7 @@ from swarm.client.operations.stacks import (
     read_project,
     read_stack,
 )
-from swarm.compose.project import Note, Project
+from swarm.compose.project import Note, Project, format_notes
 from swarm.compose.stack import Stack
 from swarm.model.stacks import ONE_OFF_OF_LABEL, short_name
 
@@ -49,8 +49,8 @@ def file_flags(*names: str) -> Callable[[Command], Command]:
 
 
 def print_notes(notes: Iterable[Note]) -> None:
-    """Print the warnings about a Compose file on stderr, without duplicates."""
-    for line in dict.fromkeys(map(str, notes)):
+    """Print the warnings about a Compose file on stderr, with one line for each kind."""
+    for line in format_notes(notes):
         click.echo(line, err=True)
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from swarm import api
 from swarm.cli.framework.flags import INT, Value
 from swarm.model.devices import parse_gpus
-from swarm.model.networks import is_ip_address
+from swarm.model.networks import HOST_GATEWAY, is_ip_address
 from swarm.model.units import parse_bytes, parse_duration
 
 _ULIMITS = frozenset(
@@ -117,7 +117,7 @@ def parse_host(text: str) -> str:
     if not name or not address:
         raise ValueError(f'bad format for add-host: "{text}"')
     address = address.removeprefix("[").removesuffix("]")
-    if address != "host-gateway" and not is_ip_address(address):
+    if address != HOST_GATEWAY and not is_ip_address(address):
         raise ValueError(f'invalid IP address in add-host: "{address}"')
     return f"{address} {name}"
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.client import Client
 from swarm.model.reference import InvalidReference, is_demo, parse, short_name
+from swarm.model.units import name_all
 
 
 def pin_images(
@@ -29,13 +30,11 @@ def pin_images(
         )
         for spec in specs
     ]
-    warnings: list[str] = []
-    for spec, found in zip(specs, client.images.resolve(queries) if specs else (), strict=True):
-        if found.error:
-            warnings.append(fall_back(spec, deployed.get(spec.annotations.name), found))
-        elif found.digest and not found.in_cluster:
+    answers = list(zip(specs, client.images.resolve(queries) if specs else (), strict=True))
+    for spec, found in answers:
+        if found.digest and not (found.error or found.in_cluster):
             _pin_image(spec, found)
-    return warnings
+    return fall_back(((spec, found) for spec, found in answers if found.error), deployed)
 
 
 def pin_new_image(
@@ -76,21 +75,29 @@ def keep_image(spec: api.ServiceSpec, deployed: api.ServiceSpec) -> None:
 
 
 def fall_back(
-    spec: api.ServiceSpec, deployed: api.ServiceSpec | None, found: api.ResolvedImage
-) -> str:
-    """Choose the image to use when its digest lookup has failed, and return a warning.
+    failures: Iterable[tuple[api.ServiceSpec, api.ResolvedImage]],
+    deployed: Mapping[str, api.ServiceSpec],
+) -> list[str]:
+    """Choose the images of specs whose digests are unknown. Return a warning for each cause.
 
     If the deployed service has a digest for the same tag, keep it. Dropping the digest would
     replace working tasks with tasks whose image may be impossible to pull.
     """
-    name, image = spec.annotations.name, spec.task.container.image
-    failed = f"The digest of image {image} is unknown. {found.error}"
-    if deployed is not None and is_pinned_to(deployed, image):
-        keep_image(spec, deployed)
-        return f"{failed} Service {name} keeps its current image."
-    if found.in_cluster:
-        return f"{failed} Service {name} uses the copy that was pulled earlier."
-    return f"{failed} Service {name} uses the tag, so nodes may run different versions."
+    images_by_text: dict[str, dict[str, None]] = {}
+    for spec, found in failures:
+        image, old = spec.task.container.image, deployed.get(spec.annotations.name)
+        if old is not None and is_pinned_to(old, image):
+            keep_image(spec, old)
+            outcome = "Each service keeps its current image."
+        elif found.in_cluster:
+            outcome = "Each service uses the copy that was pulled earlier."
+        else:
+            outcome = "Each service uses the tag, so nodes may run different versions."
+        images_by_text.setdefault(f"{found.error} {outcome}", {})[image] = None
+    return [
+        f"No digest is known for {name_all('image', [*images])}. {text}"
+        for text, images in images_by_text.items()
+    ]
 
 
 def _pin_image(spec: api.ServiceSpec, found: api.ResolvedImage) -> None:

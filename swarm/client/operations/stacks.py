@@ -20,7 +20,7 @@ from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, full_name, plan_builds
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, NoSuchServiceError
-from swarm.compose.project import Project
+from swarm.compose.project import Project, format_notes
 from swarm.compose.stack import Stack, stack_of
 from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
@@ -51,7 +51,7 @@ def deploy_stack(
     With `prune`, remove its services that the files no longer have. `login` returns the registry
     credentials for an image.
     """
-    warnings = [*map(str, stack.notes), *resolve_images(client, stack, "always", login)]
+    warnings = [*format_notes(stack.notes), *resolve_images(client, stack, "always", login)]
     build_stack(client, stack)
     return [*warnings, *send_stack(client, stack, prune=prune, login=login).warnings]
 

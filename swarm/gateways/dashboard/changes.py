@@ -14,6 +14,7 @@ from swarm.client.operations import transfer_previews as previews
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
 from swarm.client.operations.stacks import deploy_request, locate_errors, resolve_images
+from swarm.compose.project import format_notes
 from swarm.compose.stack import Stack
 from swarm.gateways.dashboard import definitions
 from swarm.model.autoscaling import warn_of_ignored_count
@@ -152,7 +153,7 @@ def _refuse_viewer(client: Client) -> None:
 def _plan_deployment(client: Client, stack: Stack, warnings: list[str], *, prune: bool) -> Change:
     request = api.PlannedChange(deploy_stack=deploy_request(stack, prune=prune))
     with locate_errors(stack):
-        return _plan_request(client, request, [*map(str, stack.notes), *warnings])
+        return _plan_request(client, request, [*format_notes(stack.notes), *warnings])
 
 
 def _back_up(client: Client, asked: Json) -> Change:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -77,13 +78,13 @@ def edit_stack(deployed: _Specs, before: Stack, after: Stack) -> Stack:
             spec.depends_on.extend(kept)
             edited.append(spec)
     others = spec_by_name.keys() - {spec.annotations.name for spec in edited}
-    old_notes = {note.text for note in before.notes}
+    added = Counter(n.text for n in after.notes) - Counter(n.text for n in before.notes)
     return replace(
         after,
         services=edited,
         unselected=tuple(short_name(after.name, name) for name in sorted(others)),
         networks=[network for network in after.networks if network not in before.networks],
-        notes=[note for note in after.notes if note.text not in old_notes],
+        notes=[note for note in after.notes if note.text in added],
     )
 
 

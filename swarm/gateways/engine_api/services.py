@@ -97,7 +97,7 @@ def _keep_digest_if_unreachable(
     (found,) = client.images.resolve([query])
     if found.failure != api.RESOLVE_FAILURE_UNREACHABLE:
         return []
-    return [fall_back(update.spec, current, found)]
+    return fall_back([(update.spec, found)], {update.spec.annotations.name: current})
 
 
 def _pin_as_written(client: Client, container: api.ContainerSpec) -> None:

@@ -79,8 +79,6 @@ class Endpoint(NamedTuple):
     port: int
 
 
-# In an /etc/hosts entry, this placeholder stands for the node's address as seen from the container.
-HOST_GATEWAY = "host-gateway"
 LOOPBACK = "127.0.0.1"
 
 

@@ -58,7 +58,7 @@ def test_network_keys_reach_the_spec(files):
         )
     ]
     (note,) = stack.notes
-    assert "config[0].subnet is ignored" in str(note)
+    assert "only IPv4" in note.text
 
 
 def test_fixed_address_reaches_the_spec(files):
@@ -108,8 +108,18 @@ def test_driver_options_of_docker_become_a_note(files):
     stack = read_stack(files, f"networks: {{a: {{driver_opts: {options}}}}}", "a: {}")
     assert stack.services[0].task.networks[0].driver_options == {"speed": "1"}
     (note,) = stack.notes
-    assert "com.docker.network.endpoint.ifname is ignored" in str(note)
+    assert note.item == "com.docker.network.endpoint.ifname"
     assert_managers_accept(stack)
+
+
+@pytest.mark.parametrize(("address", "notes"), [("{ipv4_address: 10.9.0.5}", 1), ("{}", 0)])
+def test_host_mode_gets_a_note_about_fixed_addresses(files, address, notes):
+    stack = files.stack(f"""
+        services:
+          db: {{image: x, networks: {{default: {address}}}}}
+          firewall: {{image: x, network_mode: host}}
+        """)
+    assert sum("can't reach the fixed addresses" in note.text for note in stack.notes) == notes
 
 
 def test_network_mode_with_networks_is_refused(files):

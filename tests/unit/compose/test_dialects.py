@@ -47,7 +47,7 @@ def test_command_is_split_as_docker_splits_it(text, compose, stack):
 
 def test_command_that_ends_at_an_operator_gets_a_note(files):
     (note,) = files.stack("services: {web: {image: x, command: a 2> log}}").notes
-    assert note.text == "services.web.command ends at >, because no shell runs it. Use sh -c."
+    assert note.text == "command ends at >, because no shell runs it. Use sh -c."
 
 
 @pytest.mark.parametrize("empty", ["[]", "''", "['']"])
@@ -129,7 +129,7 @@ def test_awaited_service_of_a_stack_is_tried_again(files, keys):
 def test_stack_file_may_depend_on_itself_or_on_nothing(files):
     files.dialect = Dialect.STACK
     (note,) = files.stack("services: {web: {image: x, depends_on: [web, gone]}}").notes
-    assert note.text.startswith("services.web.depends_on is ignored for web, gone, as in Docker")
+    assert note.text.startswith("depends_on sets no start order")
 
 
 def test_container_name_and_hostname_are_aliases(files):
@@ -203,7 +203,6 @@ def test_volumes_from_shares_folders_and_named_volumes(files):
         ("/app/src", "/src", True),
         ("s_data", "/data", True),
     ]
-    assert [note.text.removeprefix("services.web.volumes_from ") for note in stack.notes] == [
-        "can't share /cache of php. Use a named volume.",
-        "has container:old, which is ignored: name a service",
-    ]
+    anonymous, container = map(str, stack.notes)
+    assert anonymous.endswith("Use a named volume for these paths: /cache")
+    assert container.endswith("volumes_from is ignored, unless it names a service.")

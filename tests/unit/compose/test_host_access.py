@@ -61,10 +61,10 @@ def test_security_options_are_read_with_their_profile(files):
 
 
 def test_unsupported_values_are_named(files):
-    stack = read_stack(files, "ipc: shareable, security_opt: [systempaths=unconfined]")
-    assert [note.text for note in stack.notes] == [
-        "services.web.ipc is shareable, which is ignored: only host is supported",
-        "services.web.security_opt has systempaths=unconfined, which is ignored",
+    stack = read_stack(files, "ipc: 'container:a', security_opt: [systempaths=unconfined]")
+    assert [str(note).partition(": ")[2] for note in stack.notes] == [
+        "ipc can't be shared with another container. Run both programs in one container.",
+        "These settings are ignored: systempaths=unconfined",
     ]
 
 

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from swarm.compose.errors import ComposeError
 from swarm.compose.interpolation import InvalidTemplateError, MissingVariableError, substitute
+from swarm.compose.project import format_notes
 
 SET = {"FULL": "f", "EMPTY": "", "N": "1"}
 
@@ -78,18 +79,15 @@ def test_callers_variables_override_env_files(files):
 
 def test_unset_variable_is_reported_once_with_its_line(files):
     stack = files.stack("services:\n  web:\n    image: x${A}\n    hostname: h$A\n")
-    assert [str(note) for note in stack.notes] == [
-        'compose.yml:3: The "A" variable is not set. Defaulting to a blank string.'
-    ]
+    assert [(note.place.line, note.item) for note in stack.notes] == [(3, "A")]
 
 
 def test_unescaped_dollar_in_a_password_gets_a_note(files):
     files.write(".env", "A=$a\n")
     files.write("web.env", "\nPASSWORD=se$cret\n")
     stack = files.stack("services: {web: {image: x, env_file: web.env}}\n")
-    assert [str(note) for note in stack.notes] == [
-        '.env:1: The "a" variable is not set. Defaulting to a blank string.',
-        'web.env:2: The "cret" variable is not set. Defaulting to a blank string.',
+    assert format_notes(stack.notes) == [
+        ".env:1, web.env:2: These variables aren't set, so they are empty: a, cret"
     ]
 
 
@@ -110,9 +108,7 @@ def test_env_file_sees_variables_of_earlier_files(files):
         "services: {web: {image: x, hostname: '$URL'}}\n", env_files=["a.env", "b.env"]
     )
     assert stack.services[0].task.container.hostname == "db:2/"
-    assert [str(note) for note in stack.notes] == [
-        'b.env:2: The "NAME" variable is not set. Defaulting to a blank string.'
-    ]
+    assert [(str(note.place), note.item) for note in stack.notes] == [("b.env:2", "NAME")]
 
 
 def test_raw_env_file_is_parsed_like_the_env_file_flag(files):

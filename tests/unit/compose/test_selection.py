@@ -78,15 +78,7 @@ def test_a_secret_that_nobody_uses_may_lack_its_content(files):
           empty: {name: e}
         """
     )
-    assert stack.secrets == []
-    lost, empty = map(str, stack.notes)
-    assert lost == (
-        "compose.yml:4: secrets.lost is ignored, because no service uses it: "
-        "not-there.txt: no such file or directory"
-    )
-    assert empty == (
-        "compose.yml:5: secrets.empty is ignored, because no service uses it and it has no content"
-    )
+    assert (stack.secrets, stack.notes) == ([], [])
 
 
 def test_provider_service_is_dropped_and_not_awaited(files):
@@ -103,10 +95,7 @@ def test_provider_service_is_dropped_and_not_awaited(files):
     assert [s.annotations.name for s in stack.services] == ["s_web"]
     assert not stack.services[0].depends_on
     assert [str(note) for note in stack.notes] == [
-        (
-            "compose.yml:3: services.db is ignored, because providers are not supported and "
-            "db has no image"
-        )
+        "compose.yml:3: Providers aren't supported, so these services are left out: db"
     ]
 
 

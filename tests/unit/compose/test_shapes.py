@@ -273,7 +273,7 @@ def test_ignored_mount_options_are_reported(files):
           web:
             image: x
             volumes: ['./a:/a:ro,cached', './b:/b:z', 'data:/c:Z,nocopy']
-            tmpfs: '/t:rw,noexec,nosuid,nodev,noatime'
+            tmpfs: '/t:rw,noexec,suid,nodev,noatime'
             ports: ['0:80']
         volumes:
           data:
@@ -282,12 +282,7 @@ def test_ignored_mount_options_are_reported(files):
     (web,) = stack.services
     assert [m.read_only for m in web.task.container.mounts] == [True, False, False, False]
     assert [p.published_port for p in web.endpoint.ports] == [0]
-    assert sorted(note.text for note in stack.notes) == [
-        "services.web.tmpfs has the option noatime, which is ignored",
-        "services.web.volumes[0].consistency cached is ignored",
-        "services.web.volumes[1].bind.selinux is ignored",
-        "services.web.volumes[2].bind.selinux is ignored",
-    ]
+    assert [note.item for note in stack.notes] == ["the mount option suid"]
 
 
 def test_ignored_sections_are_reported(files):
@@ -295,8 +290,8 @@ def test_ignored_sections_are_reported(files):
         "services:\n  web:\n    image: x\n    models: [llm]\nmodels:\n  llm: {model: ai/m}\n"
     )
     assert [str(note) for note in stack.notes] == [
-        "compose.yml:5: models is ignored: models are not supported",
-        "compose.yml:4: services.web.models is ignored",
+        "compose.yml:5: models is ignored. Run each model as a service.",
+        "compose.yml:4: These settings are ignored: models",
     ]
 
 
@@ -369,13 +364,7 @@ def test_ignored_settings_get_a_note(files):
     web = by_name(stack)["web"]
     assert [(p.os, p.architecture) for p in web.task.placement.platforms] == [("linux", "")]
     assert [str(note) for note in stack.notes] == [
-        ("compose.yml:4: services.web.command is empty, which is ignored: the image's own is used"),
-        (
-            "compose.yml:5: services.web.entrypoint is empty, which is ignored: the image's "
-            "own is used"
-        ),
-        (
-            "compose.yml:8: services.web.depends_on.db.restart is ignored: services don't "
-            "restart together"
-        ),
+        "compose.yml:4: command is empty, so the image's own is used.",
+        "compose.yml:5: entrypoint is empty, so the image's own is used.",
+        "compose.yml:8: restart is ignored in depends_on. Restart both services.",
     ]

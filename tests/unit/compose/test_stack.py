@@ -4,6 +4,7 @@
 import pytest
 
 from swarm import api
+from swarm.compose.project import format_notes
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import service_spec
 from swarm.model.limits import FROM_USER
@@ -231,10 +232,7 @@ def test_ports_are_published_where_managers_take_their_protocol(files):
         (53, api.PROTOCOL_UDP),
     ]
     assert [str(note) for note in stack.notes] == [
-        (
-            "compose.yml:4: services.web.ports: 9/sctp is not published. Only tcp and udp "
-            "are supported."
-        )
+        "compose.yml:4: Only TCP and UDP work, so these ports aren't published: 9/sctp"
     ]
     service_spec.check(web)
     web.endpoint.ports[0].protocol = api.PROTOCOL_SCTP
@@ -349,10 +347,10 @@ def test_unused_keys_are_reported_with_their_line(files):
           web:
             image: x
             container_name: cc
-            userns_mode: host
+            uts: host
             x-mine: 1
             ports: ["127.0.0.1:80:80"]
-            build: {context: ., cache_from: [a]}
+            build: {context: ., ssh: [a]}
             networks:
               front: {aliases: [www], ipv4_address: 1.2.3.4}
           db: {image: x, networks: {front: }, ports: ["0.0.0.0:81:81", "[::]:82:82"]}
@@ -360,13 +358,9 @@ def test_unused_keys_are_reported_with_their_line(files):
           front: {internal: true, ipam: {driver: x}}
         """
     )
-    assert sorted(map(str, stack.notes)) == sorted(
-        [
-            "compose.yml:9: services.web.build.cache_from is ignored",
-            "compose.yml:6: services.web.userns_mode is ignored",
-            "compose.yml:14: networks.front.ipam.driver is ignored: only the default driver is supported",
-        ]
-    )  # fmt: skip
+    assert format_notes(stack.notes) == [
+        "compose.yml:6,9,14: These settings are ignored: ssh, uts, ipam.driver"
+    ]
     assert list(stack.services[0].task.networks[0].aliases) == ["web", "cc", "www"]
 
 

@@ -14,7 +14,7 @@ def list_warnings(files, labels, more=""):
 )
 def test_missing_lbswarm_is_recommended(files, labels, provider):
     [warning] = list_warnings(files, labels)
-    assert f"services.web.deploy lacks the label traefik.{provider}.lbswarm=true." in warning
+    assert f"deploy lacks the label traefik.{provider}.lbswarm=true." in warning
 
 
 @pytest.mark.parametrize(

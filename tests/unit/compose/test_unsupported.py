@@ -4,6 +4,7 @@ import pytest
 
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
+from swarm.compose.project import format_notes
 from tests.unit.compose.conftest import Files
 
 VOLUME = "volumes: [{type: volume, source: v, target: /v, volume: {subpath: %s}}]"
@@ -61,20 +62,34 @@ def test_protective_key_is_refused_with_its_line(files: Files, line: str) -> Non
     "line",
     [
         "userns_mode: host",
-        "runtime: nvidia",
         "runtime: ''",
         "umask: 0022",
         "storage_opt: {}",
         "cpu_shares: 512",
         "blkio_config: {weight: 300}",
-        "security_opt: [systempaths=unconfined]",
-        "volumes: ['./a:/a:cached']",
-        "build: {network: host}",
+        "volumes: ['./a:/a:cached', './b:/b:z', 'v:/v:Z']",
+        "ipc: shareable",
+        "oom_kill_disable: false",
+        "build: {cache_from: [a]}",
     ],
+)
+def test_key_that_nobody_misses_gets_no_note(files: Files, line: str) -> None:
+    assert files.stack(with_service(line)).notes == []
+
+
+@pytest.mark.parametrize(
+    "line", ["runtime: nvidia", "umask: 0002", "domainname: a", "build: {network: host}"]
 )
 def test_harmless_key_gets_a_warning(files: Files, line: str) -> None:
     (note,) = files.stack(with_service(line)).notes
-    assert "is ignored" in note.text
+    assert "ignored" in note.text
+
+
+def test_notes_of_one_kind_share_a_line(files: Files) -> None:
+    services = "".join(f"  s{n}: {{image: x, uts: host, cgroup: host}}\n" for n in range(11))
+    assert format_notes(files.stack(f"services:\n{services}").notes) == [
+        "compose.yml:2,3,4,5,6,7,8,9 and 3 more: These settings are ignored: uts, cgroup"
+    ]
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.images import parse_reference
 from swarm.model import container_values
 from swarm.model.devices import ALL_DEVICES, check_device
-from swarm.model.networks import is_ip_address
+from swarm.model.networks import HOST_GATEWAY, is_ip_address
 from swarm.model.placeholders import check_placeholders
 from swarm.model.signals import signal_number
 from swarm.model.volumes import check_tmpfs_options
@@ -19,8 +19,6 @@ _SPACE_OR_NUL = re.compile(r"[\s\0]")
 _PROPAGATIONS = ("", "rprivate", "private", "rshared", "shared", "rslave", "slave")
 _HEALTH_TESTS = ("NONE", "CMD", "CMD-SHELL")
 _OOM_SCORE_ADJ_MAX = 1000
-# Users can write "host-gateway" in place of the IP address of the container's host.
-_HOST_GATEWAY = "host-gateway"
 # This is Docker's minimum for health check durations. Zero selects the default.
 _HEALTH_DURATION_MIN_NS = 1_000_000
 # The node checks the result of a template, because it expands the template for each task.
@@ -121,7 +119,7 @@ def _check_health(health: api.HealthCheck) -> None:
 def _check_names(hosts: Iterable[str], dns: api.DnsConfig) -> None:
     for entry in hosts:
         address, *names = entry.split() or [""]
-        if not names or not (is_ip_address(address) or address == _HOST_GATEWAY):
+        if not names or not (is_ip_address(address) or address == HOST_GATEWAY):
             raise InvalidRequest(f"Invalid host entry '{entry}'. Write IP NAME [NAME...].")
     for nameserver in dns.nameservers:
         if not is_ip_address(nameserver):

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.validate.visible_data import find_hidden_data, new_revisions
-from swarm.manager.core.volumes import anonymous
+from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.groups import data_of_service
 from swarm.manager.core.volumes.policy import (
@@ -18,7 +18,9 @@ from swarm.manager.core.volumes.policy import (
 )
 from swarm.model.modes import is_per_node
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
+from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import join_names
+from swarm.model.volumes import is_local_volume
 
 
 def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
@@ -27,7 +29,9 @@ def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
     return [
         *dict.fromkeys(one.text for one in find_hidden_data(view, transaction)),
         *_describe_kept(view, transaction),
-        *(text for row in revisions for text in _describe_inherited(view, row)),
+        *_describe_inherited(view, revisions),
+        *(text for row in revisions for text in _describe_changed_mode(view, row)),
+        *_describe_missing_external(view, revisions),
         *(text for row in revisions for text in _describe_older_secrets(view, row)),
         *(text for row in revisions for text in _describe_lost_backups(view, row)),
     ]
@@ -52,18 +56,55 @@ def _describe_kept(view: View, transaction: api.Transaction) -> Iterator[str]:
         )
 
 
-def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
-    name, spec = row.spec.annotations.name, row.spec
-    left = () if view.service(row.service_id) else view.find(api.VolumeRecord, by_owner, name)
-    rows = (one for one in left if anonymous.inherits(view, spec, one))
-    mounted = [one for one in rows if not anonymous.is_covered(one, spec)]
+def _find_left_behind(view: View, row: api.ServiceRevision) -> Iterable[api.VolumeRecord]:
+    """Return the anonymous volumes of a removed service whose name this new service has."""
+    is_new = view.service(row.service_id) is None
+    return view.find(api.VolumeRecord, by_owner, row.spec.annotations.name) if is_new else ()
+
+
+def _describe_inherited(view: View, revisions: Iterable[api.ServiceRevision]) -> Iterator[str]:
+    mounted = [
+        one
+        for row in revisions
+        for one in _find_left_behind(view, row)
+        if anonymous.inherits(view, row.spec, one) and not anonymous.is_covered(one, row.spec)
+    ]
     if names := _name_all(view, mounted):
-        lack = ", without later writes to its copy" if any(one.lineage for one in mounted) else ""
+        lack = ", without later writes to a copy" if any(one.lineage for one in mounted) else ""
         yield (
-            f"Service {name} gets back the data in {names}{lack}. To start empty, remove the "
-            "service, and then the volume with `swarmctl volume rm`."
+            f"A service of the same name gets back the data in {names}{lack}. To start empty, "
+            "remove the service, and then the volume with `swarmctl volume rm`."
         )
-    unfit = (one for one in left if is_per_node(spec) == bool(one.slot))
+
+
+def _describe_missing_external(
+    view: View, revisions: Iterable[api.ServiceRevision]
+) -> Iterator[str]:
+    """Yield a warning if a stack expects volumes that nobody has created."""
+    external = {
+        mount.source
+        for row in revisions
+        if STACK_LABEL in row.spec.annotations.labels
+        for mount in filter(is_local_volume, row.spec.task.container.mounts)
+        if not (mount.volume_labels or mount.volume_options or "{{" in mount.source)
+    }
+    if missing := sorted(name for name in external if not _is_known(view, name)):
+        yield (
+            f"These external volumes don't exist, so they start empty: {join_names(missing)}. "
+            "`swarmctl volume create --from` copies a node's folder into a new volume."
+        )
+
+
+def _is_known(view: View, volume: str) -> bool:
+    defined = view.get_by_name(api.Volume, volume)
+    return bool(
+        defined or records.records_named(view, volume) or records.find_unrecorded(view, volume)
+    )
+
+
+def _describe_changed_mode(view: View, row: api.ServiceRevision) -> Iterator[str]:
+    name, spec = row.spec.annotations.name, row.spec
+    unfit = (one for one in _find_left_behind(view, row) if is_per_node(spec) == bool(one.slot))
     if anonymous.can_inherit(spec) and (names := _name_all(view, unfit)):
         yield (
             f"Service {name} starts without the data in {names}, because its mode has changed. "

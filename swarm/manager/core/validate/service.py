@@ -28,6 +28,7 @@ from swarm.manager.core.validate import (
     networks,
     node_support,
     objects,
+    one_machine,
     secret_config_references,
     service_spec,
     volume_writers,
@@ -43,6 +44,7 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.schedules import is_run_active, is_scheduled
 from swarm.model.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
+from swarm.model.units import name_all
 from swarm.model.updates import has_canary
 
 _LOGIN_BYTES_MAX = 64 << 10
@@ -189,13 +191,16 @@ def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
 
 
 def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[str]:
-    """Return the warnings for services that are deployed together. Each names its service."""
-    warnings = [
-        f"service {spec.annotations.name}: {warning}"
-        for spec in specs
-        for warning in _list_own_warnings(view, spec)
+    """Return the warnings for services that are deployed together. Each appears once."""
+    names_by_text: dict[str, list[str]] = {}
+    for spec in specs:
+        for text in dict.fromkeys(_list_own_warnings(view, spec)):
+            names_by_text.setdefault(text, []).append(spec.annotations.name)
+    return [
+        *(f"{name_all('service', names)}: {text}" for text, names in names_by_text.items()),
+        *one_machine.warn_of_memory_volumes(view, specs),
+        *warn_of_ambiguous_names(view, specs),
     ]
-    return [*warnings, *warn_of_ambiguous_names(view, specs)]
 
 
 def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
@@ -204,6 +209,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
         *node_support.warn_of_waiting(view, spec),
         *volume_writers.warn_of_writers(view, spec),
         *warn_of_idle_labels(view, spec),
+        *one_machine.warn_of_host_gateway(view, spec),
     ]
 
 

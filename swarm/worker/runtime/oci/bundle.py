@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.model.networks import HOST_GATEWAY
 from swarm.model.volumes import clean_path
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.measured import is_unified
@@ -38,7 +39,7 @@ from swarm.worker.runtime.oci.root import (
 )
 from swarm.worker.runtime.oci.volume_folders import make_volume
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts, check_options
-from swarm.worker.runtime.port import HOST_GATEWAY, LOOPBACK, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")

@@ -149,7 +149,7 @@ def test_file_that_needs_other_files_is_refused_by_name(text, named):
 def test_variables_of_the_dashboards_machine_are_not_used():
     stack = read_pasted_stack("shop", compose("environment: ['A=${PATH}', HOME]"))
     assert "/" not in str(stack.services[0].task.container.env)
-    assert '"PATH" variable is not set' in str(stack.notes[0])
+    assert stack.notes[0].item == "PATH"
 
 
 def test_definition_alone_describes_the_whole_stack(every_key):

@@ -178,7 +178,7 @@ def test_heir_takes_its_volume_into_another_stack() -> None:
 def test_volume_of_a_renamed_container_has_the_new_name() -> None:
     cluster = with_row(container())
     update(cluster, name="g_old")
-    assert cluster.deploy(db("data:/d")) == ""
+    assert "gets back" not in cluster.deploy(db("data:/d"))
     cluster.down()
     assert aliases(cluster) == ["data", "g_old:/d"]
 
