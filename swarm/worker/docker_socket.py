@@ -7,16 +7,14 @@ inode. So tasks mount the socket of a relay process instead, which survives swar
 from __future__ import annotations
 
 import os
-import posixpath
 import subprocess
 import sys
 from collections.abc import Mapping
 from copy import deepcopy
 from pathlib import Path
 
-from swarm import api
 from swarm.host.sockets.unix_path import is_listening, listen_at, short_path
-from swarm.model.docker.access import ACCESS_BY_MOUNT_SOURCE, Access
+from swarm.model.docker.access import Access, access_of
 from swarm.model.limits import HTTP_FROM_ADMINISTRATORS, SOCKET_CONNECTIONS_PER_CONTAINER_MAX
 from swarm.worker import socket_relay
 from swarm.worker.runtime.port import RuntimeFailed, TaskRun
@@ -40,16 +38,16 @@ class TaskDockerSocket:
         DOCKER_HOST instead. Raise RuntimeFailed if a relay can't be started.
         """
         mounts = run.container.mounts
-        first = next(filter(None, map(_access_of, mounts)), None)
+        first = next(filter(None, map(access_of, mounts)), None)
         if first is None:
             return run
         if not self._runs_containers:
-            run = run.with_mounts([mount for mount in mounts if not _access_of(mount)])
+            run = run.with_mounts([mount for mount in mounts if not access_of(mount)])
             run.container.env.append(f"DOCKER_HOST=unix://{self._node_sockets[first]}")
             return run
         replaced = deepcopy(list(mounts))
         for mount in replaced:
-            if access := _access_of(mount):
+            if access := access_of(mount):
                 try:
                     self._ensure_relay(access)
                 except OSError as error:
@@ -84,10 +82,3 @@ class TaskDockerSocket:
                     cwd="/",
                     start_new_session=True,
                 )
-
-
-def _access_of(mount: api.Mount) -> Access | None:
-    """Return the access of the Docker socket that is mounted, or None for any other mount."""
-    if mount.type != api.MOUNT_TYPE_BIND:
-        return None
-    return ACCESS_BY_MOUNT_SOURCE.get(posixpath.normpath(mount.source))

@@ -3,7 +3,8 @@
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.explain import why_no_node, why_unfit
+from swarm.manager.core.scheduler.explain import why_no_node
+from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down
 from swarm.model.health import Criteria
 from swarm.model.modes import is_per_node

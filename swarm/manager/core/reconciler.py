@@ -379,6 +379,8 @@ class Reconciler:
             self._record_changed(row, view)
         elif isinstance(row, api.Transfer) and isinstance(old, api.Transfer):
             self._transfer_changed(old, row, view)
+        elif isinstance(row, api.ServiceRevision) and removed:
+            self._scheduler.forget_revision(row.service_id, row.revision)
         elif isinstance(row, api.Release) and removed:
             self._queue_released(row)
         elif isinstance(row, api.Member):

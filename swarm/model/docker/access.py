@@ -2,6 +2,9 @@
 
 from enum import StrEnum
 
+from swarm import api
+from swarm.model.volumes import clean_path
+
 
 class Access(StrEnum):
     """What the clients of a socket may do. Each value is the socket's name without ".sock"."""
@@ -17,7 +20,7 @@ class Access(StrEnum):
         return f"{self}.sock"
 
 
-ACCESS_BY_MOUNT_SOURCE = {
+_ACCESS_BY_MOUNT_SOURCE = {
     f"{run}/{path}": access
     for run in ("/var/run", "/run")
     for path, access in [
@@ -25,3 +28,10 @@ ACCESS_BY_MOUNT_SOURCE = {
         *((f"swarm/{access.file_name}", access) for access in Access),
     ]
 }
+
+
+def access_of(mount: api.Mount) -> Access | None:
+    """Return the access of the Docker socket that is mounted, or None for any other mount."""
+    if mount.type != api.MOUNT_TYPE_BIND:
+        return None
+    return _ACCESS_BY_MOUNT_SOURCE.get(clean_path(mount.source))

@@ -15,7 +15,7 @@ from swarm.manager.core.orchestrator.eviction import (
 from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
-from swarm.manager.core.scheduler.explain import why_unfit
+from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import is_down
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 

@@ -18,7 +18,7 @@ from swarm.manager.core.orchestrator.eviction import (
 )
 from swarm.manager.core.orchestrator.update import Progress, Rollouts
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
-from swarm.manager.core.scheduler.explain import why_unfit
+from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.model.modes import is_per_node
 from swarm.model.schedules import is_of_current_run
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key

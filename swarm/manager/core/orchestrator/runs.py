@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.explain import why_unfit
+from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down
 from swarm.model.limits import RUN_REASON_LENGTH_MAX
 from swarm.model.messages import copy_with

@@ -18,7 +18,7 @@ from swarm.manager.core.orchestrator import canary, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent
-from swarm.manager.core.scheduler.explain import why_unfit
+from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import precondition
 from swarm.model.containers import is_stopped
 from swarm.model.messages import copy_with

@@ -11,7 +11,7 @@ from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.filters import Reason, first_rejection
+from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, count_nodes
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
@@ -277,7 +277,7 @@ def _explain_placement(
     def closeness(info: NodeInfo) -> tuple[bool, bool, float]:
         shares = [info.free_memory_bytes / demand.memory_bytes] if demand.memory_bytes else []
         shares += [info.free_nano_cpus / demand.nano_cpus] if demand.nano_cpus else []
-        return explain.why_unfit(info.node, demand) is None, info.available, min(shares, default=0)
+        return why_unfit(info.node, demand) is None, info.available, min(shares, default=0)
 
     closest = max(allowed, key=closeness)
     name = hostname_of(closest.node)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
+from swarm.model.docker.access import access_of
 from swarm.model.host_access import missing_access, needed_access
 from swarm.model.isolation import confines_nothing, find_container_need, runs_only_demo
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
@@ -53,6 +54,8 @@ class Demand:
     container_need: str = ""
     # True if a deployer has written the spec, which then must not run as a plain process.
     is_confined: bool = False
+    # The node's path of a Docker socket that the task mounts, or "".
+    docker_socket: str = ""
 
     @property
     def takes_room(self) -> bool:
@@ -126,6 +129,7 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
     if spec is None:
         return NO_DEMAND
     reserved, placement = spec.task.resources.reservations, spec.task.placement
+    mounts = spec.task.container.mounts
     return Demand(
         nano_cpus=reserved.nano_cpus,
         memory_bytes=reserved.memory_bytes,
@@ -142,13 +146,10 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
         needs_link=not predefined_network_of(spec.task),
         is_confined=spec.confined,
+        docker_socket=next((mount.source for mount in mounts if access_of(mount)), ""),
         container_need=find_container_need(spec.task),
-        folders=tuple(writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)),
-        volumes=tuple(
-            dict.fromkeys(
-                mount.source for mount in spec.task.container.mounts if is_local_volume(mount)
-            )
-        ),
+        folders=tuple(writable_sources(mounts, api.MOUNT_TYPE_BIND)),
+        volumes=tuple(dict.fromkeys(mount.source for mount in mounts if is_local_volume(mount))),
     )
 
 

@@ -13,9 +13,10 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.scheduler import volume_affinity
+from swarm.manager.core.scheduler.companions import find_companions, suits_all
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.filters import Reason, first_rejection
+from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import records
@@ -26,7 +27,7 @@ from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import is_desired_running, slot_key
-from swarm.model.units import bytes_size, format_cpus
+from swarm.model.units import bytes_size, format_cpus, join_names
 
 _SUMMARIES = {
     Reason.NOT_AVAILABLE: "{} not available for new tasks",
@@ -48,6 +49,8 @@ _STOP_FIRST = (
 )
 _STILL_STOPPING = "is still stopping the previous task, which uses the same volume"
 _TRANSFER = "has a volume of the task that is being moved, copied or restored"
+# With these results of `why_unfit`, a task only has to wait for the node.
+_MAY_PASS = (None, Reason.UNHEALTHY)
 _PORT_FAULTS_SHOWN = 5
 _NODES_SHOWN = 10
 _NUMBERS = re.compile(r"\b\d+ nodes?\b")
@@ -88,9 +91,11 @@ def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[R
         return "The task starts when that has ended."
     if Reason.UNHEALTHY in reasons and (advice := _condition_advice(view, nodes, task)):
         return advice
+    affinity = volume_affinity.affinity_of(view, nodes, task)
+    if affinity is not None and (advice := _sharing_advice(view, nodes, task, affinity)):
+        return advice
     if Reason.HOST_ACCESS in reasons:
         return _access_advice(nodes.demand(view, task.service_id, task.revision))
-    affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and affinity.restricts:
         return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task) or _name_lack(view, nodes, task, reasons)
@@ -133,6 +138,30 @@ def address_shortage(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 def _access_advice(demand: Demand) -> str:
     return f"start swarmd with `--allow {','.join(demand.host_access)}` on a node"
+
+
+def _sharing_advice(
+    view: View, nodes: NodeSet, task: api.Task, affinity: volume_affinity.VolumeAffinity
+) -> str:
+    """Advise on a task that shares a volume on a working node which can never run the task."""
+    demand = nodes.demand(view, task.service_id, task.revision)
+    holders = [info for info in map(nodes.get, affinity.select_nodes()) if info and info.available]
+    if not holders or any(why_unfit(one.node, demand) in _MAY_PASS for one in holders):
+        return ""
+    name = next(iter(affinity.node_ids_by_volume))
+    companions = find_companions(view, nodes, task, records.find_group(view, name))
+    fitting = [one.node for one in nodes.walk(demand) if why_unfit(one.node, demand) is None]
+    if not companions or not fitting:
+        return ""
+    place = f"{describe_data(view, name)} is on {holders[0].node.description.hostname}"
+    if node := next((one for one in fitting if suits_all(one, companions.values())), None):
+        move = f"swarmctl volume move --to {records.unique_name(view, node)} {alias_of(view, name)}"
+        return f"{place}. Move it to a node that can run all its services with `{move}`."
+    others = (row.name for row in map(view.service, companions) if row is not None)
+    return (
+        f"{place}. Services {join_names(sorted([task.service_name, *others]))} share volumes, but "
+        "no node can run them all. Change what they require, or keep the files on a file server."
+    )
 
 
 def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
@@ -370,16 +399,6 @@ def _explain_platform(node: api.Node, demand: Demand) -> str:
     built_for = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
     platform = node.description.platform
     return f"is {platform.os}/{platform.architecture}, but the image is for {built_for}"
-
-
-def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
-    """Return why the node is unsuitable for the task, ignoring its current load.
-
-    Return None if the node is suitable. Global services skip unsuitable nodes.
-    """
-    empty = NodeInfo(api.Node(), 0)
-    empty.set_node(node)
-    return first_rejection(empty, "", demand)
 
 
 def describe_port_faults(nodes: Iterable[api.Node], service_id: str) -> list[str]:

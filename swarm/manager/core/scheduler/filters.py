@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import IntEnum
 
+from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.nodes import NodeInfo
 
@@ -61,6 +62,16 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
     if info.is_blocked:
         return Reason.UNHEALTHY
     return None
+
+
+def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
+    """Return why the node is unsuitable for the task, ignoring its current load.
+
+    Return None if the node is suitable. Global services skip unsuitable nodes.
+    """
+    empty = NodeInfo(api.Node(), 0)
+    empty.set_node(node)
+    return first_rejection(empty, "", demand)
 
 
 def rejections_by_node(

@@ -47,8 +47,8 @@ class GroupKey(NamedTuple):
     revision: int
     # The node id is set only for global services, whose tasks are tied to one node.
     node_id: str
-    # The replica number is set only for tasks that must run on the node that has their volumes, or
-    # that may take the room of an outgoing task.
+    # The replica number is set only for tasks that must run on the node that has their volumes,
+    # that mount Docker's socket, or that may take the room of an outgoing task.
     slot: int
 
 
@@ -220,6 +220,7 @@ class Scheduler:
         is_special = (
             has_data
             or demand.volumes
+            or demand.docker_socket
             or (demand.takes_room and outgoing_before(view, task) is not None)
         )
         key = GroupKey(task.service_id, task.revision, task.node_id, task.slot if is_special else 0)
@@ -341,12 +342,13 @@ class Scheduler:
             fits = volume_affinity.rejection_on(draft, self.nodes, tasks[0], key.node_id) is None
             return [key.node_id] if fits else []
         affinity = volume_affinity.affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
+        is_free = affinity is None or not (affinity.restricts or affinity.has_transfer)
+        home = _home_of_container(draft, tasks[0]) if is_free and len(tasks) == 1 else ""
+        if home and self._reason_on(home, key.service_id, demand) is None:
+            return [home]
         if affinity is not None:
             node_id = volume_affinity.choose_node(draft, self.nodes, tasks[0], affinity, now_ns)
             return [node_id] if node_id is not None else []
-        home = _home_of_container(draft, tasks[0]) if len(tasks) == 1 else ""
-        if home and self._reason_on(home, key.service_id, demand) is None:
-            return [home]
         claim = self.nodes.claim_for(draft, key.service_id, key.revision, active=True)
         return self._rankings.place_tasks(tasks, claim, now_ns)
 

@@ -11,7 +11,8 @@ For each volume that a task mounts, the first rule that finds a record decides:
 
 If a rule finds several nodes, the user must decide, unless running replicas keep these copies side
 by side on purpose. If no rule applies, the task gets a new volume. It prefers a node with other
-volumes of the same group, so that a service which mounts them all finds them together.
+data of the same group, so that a service which mounts it all finds it together. Otherwise it
+prefers a node that can run all services of the group (see companions.py).
 
 The user must also decide if a node disputes a record after a recovery (see volumes/marks.py).
 """
@@ -23,6 +24,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
 from swarm import api
+from swarm.manager.core.scheduler.companions import Tier, find_companions, list_tiers
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
@@ -53,6 +55,8 @@ class VolumeAffinity:
     # On these nodes the task would share a volume with another replica, and it never did before.
     taken_node_ids: set[str] = field(default_factory=set[str])
     preferred_node_ids: set[str] = field(default_factory=set[str])
+    # Maps the id of each service that must follow the task's new volumes to its demand.
+    companions: dict[str, Demand] = field(default_factory=dict[str, Demand])
     # The node of the service's backup target. A new volume there couldn't be backed up.
     avoided_node_id: str = ""
     # True if a transfer holds a volume of such a name on some node.
@@ -109,7 +113,14 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
     target = view.get_by_name(api.BackupTarget, name)
     if target is not None and not affinity.preferred_node_ids and len(nodes) > 1:
         affinity.avoided_node_id = target.node_id
-    has_preference = affinity.preferred_node_ids or affinity.avoided_node_id
+    has_preference = any(
+        (
+            affinity.preferred_node_ids,
+            affinity.companions,
+            affinity.avoided_node_id,
+            demand.docker_socket,
+        )
+    )
     return affinity if affinity.restricts or has_preference or affinity.has_transfer else None
 
 
@@ -143,15 +154,40 @@ class _Search:
         if self._wants_own_copy:
             rows = self._without_siblings(rows, had_own=bool(own))
         self._locate_foreign(name, [row for row in rows if not row.abandoned])
-        if name not in self.affinity.node_ids_by_volume and not self._wants_own_copy:
-            self._prefer_group(source)
+        if name not in self.affinity.node_ids_by_volume and not self._is_further_copy(source):
+            self._prefer_group(records.find_group(self.view, source))
 
-    def _prefer_group(self, source: str) -> None:
-        for name in records.find_group(self.view, source)[1:]:
-            rows = [row for row in records.records_named(self.view, name) if not row.abandoned]
-            self.affinity.preferred_node_ids.update(
-                row.node_id for row in filter(records.holds_data, rows)
-            )
+    def _is_further_copy(self, source: str) -> bool:
+        """Return True if the replica should spread, because another one has the first copy."""
+        if not self._wants_own_copy:
+            return False
+        is_per_replica = is_folder(source) or "{{" in source
+        return is_per_replica or any(map(self._ties_replicas, self._active_records(source)))
+
+    def _prefer_group(self, group: Sequence[str]) -> None:
+        companions = find_companions(self.view, self.nodes, self.task, group)
+        rows = chain(
+            *map(self._active_records, group[1:]),
+            *(self._find_unnamed(*companion) for companion in companions.items()),
+        )
+        self.affinity.preferred_node_ids.update(r.node_id for r in rows if self._ties_replicas(r))
+        self.affinity.companions |= companions
+
+    def _active_records(self, name: str) -> _Records:
+        return [row for row in records.records_named(self.view, name) if not row.abandoned]
+
+    def _find_unnamed(self, service_id: str, demand: Demand) -> _Records:
+        """Return the folders and anonymous volumes of a service's first replica."""
+        name = self.view.current_spec(service_id).annotations.name
+        rows = (row for row in records.records_written_by(self.view, name, 1) if not row.abandoned)
+        return [row for row in rows if row.service_id == service_id or row.name in demand.folders]
+
+    def _ties_replicas(self, row: api.VolumeRecord) -> bool:
+        """Return True if the volume has data, or if a replica reads it now."""
+        return records.holds_data(row) or self._is_used_by_replica(row)
+
+    def _is_used_by_replica(self, row: api.VolumeRecord) -> bool:
+        return any(user.slot for user in records.users_of(self.view, row))
 
     def locate_own(self, rows: _Records) -> bool:
         """Apply rule 1 to records that the replica has written. Return True if one is in force."""
@@ -254,9 +290,7 @@ class _Search:
         return any(is_per_node(self.view.current_spec(one.id)) for one in services)
 
     def _are_used(self, rows: _Records) -> bool:
-        return len(rows) > 1 and all(
-            any(user.slot for user in records.users_of(self.view, row)) for row in rows
-        )
+        return len(rows) > 1 and all(map(self._is_used_by_replica, rows))
 
     def _is_used_by_others(self, row: api.VolumeRecord) -> bool:
         users = records.users_of(self.view, row)
@@ -267,17 +301,29 @@ def choose_node(
     view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity, now_ns: int
 ) -> str | None:
     """Return the best node that the task's data allows and that can accept the task, or None."""
+    demand = nodes.demand(view, task.service_id, task.revision)
+    tiers = list_tiers(view, task, demand, affinity.companions, now_ns)
+    chosen = (_choose_in_tier(view, nodes, task, affinity, tier, now_ns) for tier in tiers)
+    return next(filter(None, chosen), None)
+
+
+def _choose_in_tier(
+    view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity, tier: Tier, now_ns: int
+) -> str | None:
+    """Return the best node of the tier. The nodes with the group's data belong to every tier."""
     key = (task.service_id, task.revision)
     preferred = affinity.preferred_node_ids
-    walk = nodes.walk(nodes.demand(view, *key), task.service_name, task.slot)
+    walk = nodes.walk(tier.demand, task.service_name, task.slot)
     anywhere = chain(
         filter(None, map(nodes.get, sorted(preferred))),
         (info for info in walk if info.node.id not in preferred),
     )
-    fitting = (
-        i for i in affinity.select_nodes(anywhere) if rejection_on(view, nodes, task, i) is None
+    sample = (
+        info
+        for info in filter(None, map(nodes.get, affinity.select_nodes(anywhere)))
+        if rejection_on(view, nodes, task, info.node.id) is None
+        and (info.node.id in preferred or tier.includes(info))
     )
-    sample = filter(None, map(nodes.get, fitting))
     if not affinity.node_ids_by_volume:
         sample = take_sample(sample, max(nodes.sample_size, NODES_PER_TASK), key, now_ns)
 

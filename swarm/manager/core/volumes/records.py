@@ -5,7 +5,7 @@ There is one `VolumeRecord` for each volume or bind-mounted folder on each node.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.store import Draft, View, revision_id
@@ -136,17 +136,19 @@ def find_group(view: View, source: str) -> list[str]:
     """Return the volumes that replicas mount together with this one, directly or through others."""
     group = [source]
     for member in group:
-        for row in view.find(api.ServiceRevision, by_mounted_volume, member):
-            service = view.service(row.service_id)
-            if (
-                service is not None
-                and service.revision == row.revision
-                and not is_per_node(row.spec)
-            ):
-                group += [name for name in by_mounted_volume(row) if name not in group]
+        for row in find_mounting(view, member):
+            group += [name for name in by_mounted_volume(row) if name not in group]
         if len(group) >= _GROUP_MAX:
             break
     return group
+
+
+def find_mounting(view: View, source: str) -> Iterator[api.ServiceRevision]:
+    """Yield the current revision of each service whose replicas mount the volume."""
+    for row in view.find(api.ServiceRevision, by_mounted_volume, source):
+        service = view.service(row.service_id)
+        if service is not None and service.revision == row.revision and not is_per_node(row.spec):
+            yield row
 
 
 def shared_sources(view: View, service_id: str) -> Collection[str]:

@@ -355,6 +355,110 @@ def test_volumes_that_a_service_mounts_together_share_a_node(cluster) -> None:
     assert start(cluster, "app", with_volume(cluster, "two")) == home
 
 
+def mounting(cluster, *sources: str, replicas: int = 1, **task) -> api.ServiceSpec:
+    """Return a spec with these volumes. A name that ends with ":ro" is only read."""
+    spec = cluster.spec(replicas, **task)
+    for source in sources:
+        name, _, mode = source.partition(":")
+        spec.task.container.mounts.add(
+            type=api.MOUNT_TYPE_VOLUME, source=name, target=f"/{name}", read_only=bool(mode)
+        )
+    return spec
+
+
+def start_later(cluster, name: str) -> str:
+    cluster.scale(name, 1)
+    cluster.obey()
+    return node_of(cluster, name)
+
+
+GPU = api.GenericResource(kind="gpu", count=1)
+ARM = api.Platform(os="linux", architecture="arm64")
+# Each entry has a change of the spec, and the change that makes a node suit it.
+REQUIREMENTS = {
+    "constraint": (lambda task: task.placement.CopyFrom(on("c")), lambda _: None),
+    "host access": (
+        lambda task: setattr(task.container, "privileged", True),
+        lambda node: node.description.engine.allowed.append("privileged"),
+    ),
+    "platform": (
+        lambda task: task.placement.platforms.append(ARM),
+        lambda node: node.description.platform.CopyFrom(ARM),
+    ),
+    "gpu": (
+        lambda task: task.resources.reservations.generic.append(GPU),
+        lambda node: node.description.resources.generic.append(GPU),
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", REQUIREMENTS)
+@pytest.mark.parametrize("first", ["one", "one:ro"])
+def test_new_volume_goes_where_its_whole_group_can_run(cluster, kind: str, first: str) -> None:
+    require, provide = REQUIREMENTS[kind]
+    cluster.change_node("c", provide)
+    others_on(cluster, "c", 5)
+    cluster.fail_over(Scale(scored_nodes=1))
+    picky = mounting(cluster, "two:ro", replicas=0)
+    require(picky.task)
+    cluster.create_service("picky", picky)
+    cluster.create_service("link", mounting(cluster, "one", "two", replicas=0))
+    assert start(cluster, "first", mounting(cluster, first)) == "c"
+    assert start_later(cluster, "picky") == start_later(cluster, "link") == "c"
+
+
+def test_new_volume_goes_where_its_group_has_room(cluster) -> None:
+    cluster.add_node("large", cpus=8)
+    others_on(cluster, "large", 5)
+    cpus = api.ResourceRequirements(reservations=api.Resources(nano_cpus=3 * 10**9))
+    cluster.create_service("second", mounting(cluster, "data", replicas=0, resources=cpus))
+    assert start(cluster, "first", mounting(cluster, "data", resources=cpus)) == "large"
+    assert start_later(cluster, "second") == "large"
+
+
+def test_first_of_several_copies_suits_the_group(cluster) -> None:
+    others_on(cluster, "c", 5)
+    cluster.create_service("proxy", mounting(cluster, "data:ro", replicas=0, placement=on("c")))
+    cluster.create_service("web", mounting(cluster, "data", replicas=2))
+    cluster.obey()
+    assert len(cluster.spread("web")) == 2
+    assert start_later(cluster, "proxy") == "c"
+
+
+def test_new_volume_joins_a_volume_that_is_only_read(cluster) -> None:
+    cluster.create_service("both", mounting(cluster, "one", "two", replicas=0))
+    home = start_on_busy_node(cluster, mounting(cluster, "one:ro"))
+    assert start(cluster, "app", mounting(cluster, "two:ro")) == home
+    assert start_later(cluster, "both") == home
+
+
+def test_new_volume_joins_the_folder_of_a_companion(cluster) -> None:
+    cluster.unnamed_data["db"] = ["/srv/db"]
+    spec = with_volume(cluster, "/srv/db")
+    home = start_on_busy_node(cluster, spec)
+    spec.annotations.name, spec.replicated.replicas = "db", 0
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="dumps", target="/dumps")
+    cluster.update_service("db", spec)
+    assert start(cluster, "dumper", mounting(cluster, "dumps")) == home
+
+
+def test_group_that_no_node_suits_is_explained(cluster) -> None:
+    cluster.create_service("second", mounting(cluster, "data", replicas=0, placement=on("b")))
+    assert start(cluster, "first", mounting(cluster, "data", placement=on("a"))) == "a"
+    cluster.scale("second", 1)
+    assert "first, second share volumes, but no node can run" in cluster.pending("second")
+
+
+def test_late_service_is_told_where_to_move_the_volume(cluster) -> None:
+    home = start(cluster, "first", mounting(cluster, "data"))
+    other = "b" if home == "a" else "a"
+    cluster.change_node(other, REQUIREMENTS["host access"][1])
+    late = mounting(cluster, "data")
+    late.task.container.privileged = True
+    cluster.create_service("late", late)
+    assert f"`swarmctl volume move --to {other} data`" in cluster.pending("late")
+
+
 def test_global_writer_outranks_a_global_reader(cluster) -> None:
     start(cluster, "old", with_volume(cluster, replicas=None, placement=on("b")))
     reader = with_volume(cluster, replicas=None)
