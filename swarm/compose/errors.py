@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 
@@ -26,6 +27,13 @@ class ComposeError(Exception):
         )
         super().__init__(f"{place}: {self.reason}")
         self.place = place
+
+
+class PathsError(Exception):
+    """Some of a project's relative paths are refused. The message has a line for each."""
+
+    def __init__(self, errors: Iterable[ComposeError]) -> None:
+        super().__init__("\n".join(map(str, errors)))
 
 
 class NoSuchServiceError(Exception):

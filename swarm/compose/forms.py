@@ -45,7 +45,8 @@ class _Paths:
         """Make the path in a YAML node absolute. Return non-string nodes unchanged."""
         if not isinstance(node, Scalar) or not isinstance(node.value, str) or not node.value:
             return node
-        return replace(node, value=self.resolve_path(node.value))
+        is_relative = not node.value.startswith(("/", "~"))
+        return replace(node, value=self.resolve_path(node.value), is_relative=is_relative)
 
     def resolve_path(self, path: str) -> str:
         if path == "~" or path.startswith("~/"):

@@ -15,6 +15,7 @@ from swarm.compose.errors import ComposeError, Place
 from swarm.compose.forms import to_canonical
 from swarm.compose.interpolation import Interpolator
 from swarm.compose.merging import SERVICE_PATH, merge, strip_tags, without_repeats
+from swarm.compose.mounts import find_relative_paths
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
@@ -308,6 +309,7 @@ class Loader:
             environment=variables,
             dialect=self._dialect,
             contents=contents,
+            relative_paths=find_relative_paths(every),
             notes=(*unset, *unused, *chosen.notes),
             unselected=chosen.unselected if self._dialect is Dialect.COMPOSE else (),
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.

@@ -6,9 +6,10 @@ import re
 from collections.abc import Mapping
 
 from swarm import api
+from swarm.compose import tree
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
-from swarm.compose.project import Note, Project
+from swarm.compose.project import Note, Project, RelativePath
 from swarm.compose.tree import Scalar
 from swarm.model import defaults
 from swarm.model.container_values import check_subpath
@@ -71,6 +72,23 @@ def apply_volumes_from(
             else:
                 text = "can't share anonymous volumes. Use a named volume for these paths"
                 notes.append(fields.note("volumes_from", text, mount.target))
+
+
+def find_relative_paths(services: Mapping[str, tree.Mapping]) -> dict[str, RelativePath]:
+    """Map the absolute form of each relative path that the services mount to its first use.
+
+    A use that may write comes before all others.
+    """
+    found: dict[str, RelativePath] = {}
+    for name, service in services.items():
+        for volume in Fields(service, f"services.{name}").section_list("volumes"):
+            source = volume.node.get("source")
+            if isinstance(source, Scalar) and source.is_relative:
+                use = RelativePath(source.place, "" if volume.boolean("read_only") else name)
+                if use.writer and not found.get(source.text, use).writer:
+                    del found[source.text]
+                found.setdefault(source.text, use)
+    return found
 
 
 def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Note]) -> api.Mount:

@@ -57,6 +57,15 @@ def _format_places(places: list[Place]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
+class RelativePath:
+    """A path that services mount, and that the file gives relative to its folder."""
+
+    place: Place
+    # A service that mounts the path without `ro`, or "" if there is none.
+    writer: str
+
+
+@dataclass(frozen=True, slots=True)
 class Project:
     """A loaded Compose project, with its services, networks, volumes, secrets and configs."""
 
@@ -74,5 +83,7 @@ class Project:
     dialect: Dialect
     contents: Contents = field(default_factory=dict[tuple[str, str], bytes])
     notes: tuple[Note, ...] = ()
+    # The keys are absolute. The services that were left out count too.
+    relative_paths: dict[str, RelativePath] = field(default_factory=dict[str, RelativePath])
     # The services that were left out, but are no orphans. `stack deploy --prune` spares none.
     unselected: tuple[str, ...] = ()

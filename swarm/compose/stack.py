@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
@@ -14,7 +15,7 @@ from swarm.compose.forms import is_url
 from swarm.compose.mounts import apply_volumes_from
 from swarm.compose.names import Names
 from swarm.compose.networks import parse_networks
-from swarm.compose.project import Note, Project
+from swarm.compose.project import Note, Project, RelativePath
 from swarm.compose.references import dependency_order
 from swarm.compose.secrets_configs import build_secrets, owned_specs
 from swarm.compose.service_spec import image_of, service_spec
@@ -70,11 +71,27 @@ class Stack:
     workflows: dict[str, Workflow]
     # The short names of the file's services that the user hasn't selected.
     unselected: tuple[str, ...]
+    # The project's folder and the paths that are relative to it, as in `Project`. The specs have
+    # bind mounts for them, until `apply_project_files` replaces these.
+    folder: str
+    relative_paths: dict[str, RelativePath]
 
     @property
     def names(self) -> list[str]:
         """The services' names in the cluster."""
         return [spec.annotations.name for spec in self.services]
+
+    def is_relative(self, mount: api.Mount) -> bool:
+        return mount.type == api.MOUNT_TYPE_BIND and mount.source in self.relative_paths
+
+    def list_relative_mounts(self) -> list[tuple[api.ServiceSpec, api.Mount]]:
+        mounts = ((spec, mount) for spec in self.services for mount in spec.task.container.mounts)
+        return [(spec, mount) for spec, mount in mounts if self.is_relative(mount)]
+
+    def short_path(self, path: str) -> str:
+        """Return an absolute path as the project's Compose file would write it, like "./data"."""
+        relative = posixpath.relpath(path, self.folder)
+        return relative if relative.partition("/")[0] in (".", "..") else f"./{relative}"
 
     def only(self, names: Collection[str]) -> Stack:
         """Return a copy with only the named services, and no dependencies on other services."""
@@ -137,6 +154,8 @@ def stack_of(project: Project, name: str) -> Stack:
         places,
         workflows,
         project.unselected,
+        project.folder,
+        project.relative_paths,
     )
 
 

@@ -35,7 +35,8 @@ HEARTBEAT_PERIOD_NS_MAX = NS_PER_HOUR
 TIME_NS_MAX = 2**63 - 1
 
 
-# The maximum number of bytes that one user request may write to the store.
+# The maximum number of bytes that one user request may write to the store. The content of secrets
+# and configs doesn't count, because it takes no time to check. The request's size limits it.
 TRANSACTION_BYTES_MAX = 3 << 19
 # A Raft log entry may be larger than a user's request, because it can also contain data that nodes
 # have reported.
@@ -195,6 +196,12 @@ REGISTRY_HOSTS_MAX = 16
 # sends no heartbeats. Services, secrets and configs each have the first limit.
 OBJECTS_PER_STACK_MAX = 1_000
 NETWORKS_PER_STACK_MAX = 100
+# Secrets and configs must be smaller than these sizes, as in Docker.
+SECRET_BYTES_END = 500 << 10
+CONFIG_BYTES_END = 1000 << 10
+# Each file that a deployment sends is a secret and a mount, and all of them fit into one request.
+SENT_FILES_MAX = 400
+SENT_BYTES_MAX = 3 << 20
 # Checking this many characters of placeholders can take a second.
 TEMPLATE_LENGTH_PER_STACK_MAX = 64 << 10
 

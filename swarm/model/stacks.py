@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from swarm import api
 from swarm.model.limits import NAME_LENGTH_MAX
+from swarm.model.project_files import PATH_LABEL
 
 STACK_LABEL = "com.docker.stack.namespace"
 STACK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
@@ -31,7 +32,13 @@ CONTAINER_NAME_LABEL = "swarm.container-name"
 ONE_OFF_OF_LABEL = "swarm.one-off-of"
 # Docker Compose puts this label on a project's containers.
 PROJECT_LABEL = "com.docker.compose.project"
-_INTERNAL_LABEL_PREFIXES = ("com.docker.stack.", "com.docker.compose.", RUN_LABEL, COMPOSE_LABEL)
+_INTERNAL_LABEL_PREFIXES = (
+    "com.docker.stack.",
+    "com.docker.compose.",
+    RUN_LABEL,
+    COMPOSE_LABEL,
+    PATH_LABEL,
+)
 # The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"
 

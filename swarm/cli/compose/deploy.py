@@ -12,7 +12,7 @@ from swarm.cli.service.wait import show_stack_progress
 from swarm.client import Client
 from swarm.client.operations import stacks
 from swarm.client.operations.convergence import wait_for_removal
-from swarm.client.operations.plans import NOUN_BY_TABLE
+from swarm.client.operations.plans import NOUN_BY_TABLE, is_sent_file
 
 _PROGRESS_VERBS = {
     api.STACK_ACTION_CREATED: "Creating",
@@ -49,7 +49,7 @@ def await_deployment(
 
 
 def print_changes(changes: Sequence[api.StackChange]) -> None:
-    for change in changes:
+    for change in (one for one in changes if not is_sent_file(one)):
         known = f" (id: {change.id})" if change.action == api.STACK_ACTION_UPDATED else ""
         click.echo(
             f"{_PROGRESS_VERBS[change.action]} {NOUN_BY_TABLE[change.table]} {change.name}{known}"

@@ -24,6 +24,7 @@ from swarm.client.operations.volumes import (
 )
 from swarm.compose.stack import Stack
 from swarm.model.modes import is_per_node
+from swarm.model.project_files import PATH_LABEL
 from swarm.model.stacks import stack_of
 from swarm.model.volume_names import VolumeNames
 
@@ -142,7 +143,8 @@ def _select_volumes(
     owners = {spec.annotations.name for spec in specs}
     mounted, needed = VolumeNames(specs), VolumeNames(view.spec for view in kept)
     # A volume's own labels don't say that it is external, because the project may have created it.
-    mounts = (mount for spec in (*specs, *deployed) for mount in spec.task.container.mounts)
+    mounts = [mount for spec in (*specs, *deployed) for mount in spec.task.container.mounts]
+    path_by_volume = {mount.source: mount.volume_labels.get(PATH_LABEL) for mount in mounts}
     external = {mount.source for mount in mounts if not stack_of(mount.volume_labels)}
     takes_all = _ignores_files(options) and not services
     volumes, warnings = list_volumes(options.session.client)
@@ -154,7 +156,11 @@ def _select_volumes(
         if is_declared and found.status and not found.labels:
             # The labels of a volume on an unreachable node are unknown.
             is_ours |= found.name.startswith(f"{options.name}_")
-        if is_attached or (is_ours and (is_declared or takes_all)):
+        if path := found.labels.get(PATH_LABEL) or path_by_volume.get(found.name):
+            # Docker never deletes a project's folders.
+            if is_ours and not services:
+                click.echo(f"Keeping volume {found.name}, which stores {path}", err=True)
+        elif is_attached or (is_ours and (is_declared or takes_all)):
             yield found
         elif is_ours and not services:
             click.echo(

@@ -19,6 +19,7 @@ import click
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions, print_notes
 from swarm.cli.compose.images import image_flags
+from swarm.cli.compose.project_files import import_flag, prepare_files
 from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.up import Deployment, registry_auth_option
 from swarm.cli.container.run import await_start, run_in_foreground
@@ -80,6 +81,7 @@ _NAME_START_MAX = 50
 @list_option("--volume", "-v", help="Bind mount a volume")
 @click.option("--workdir", "-w", type=STRING, help="Working directory inside the container")
 @image_flags
+@import_flag
 @registry_auth_option
 @click.argument("service")
 @click.argument("command", nargs=-1)
@@ -97,11 +99,13 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     _apply_settings(one_off.task.container, project, flags)
     client, name = options.session.client, one_off.annotations.name
     _check_name_free(client, name, stack.names)
+    specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
+    running = replace(stack, services=specs)
+    files = prepare_files(client, running, flags["imports"], quiet=True, prefers_binds=True)
     # Send build output to stderr, because scripts expect only the container's output on stdout.
     with redirect_stdout(sys.stderr):
-        deployment = Deployment.prepare(options.session, stack, flags)
-    specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
-    replace(deployment, stack=replace(stack, services=specs)).submit(quiet=True)
+        deployment = Deployment.prepare(options.session, stack, files, flags)
+    replace(deployment, stack=running).submit(quiet=True)
     service_id = client.services.get(name).service.id
     try:
         startup = Startup(deployment.before, quiet=flags["quiet"])

@@ -12,6 +12,7 @@ import click
 from swarm import api
 from swarm.cli.compose.deploy import await_deployment, print_changes, print_deployment
 from swarm.cli.compose.files import file_flags, print_notes
+from swarm.cli.compose.project_files import import_flag, prepare_files, print_import
 from swarm.cli.framework.command import docker_command, was_given
 from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import STRING, docker_bool_option
@@ -25,6 +26,7 @@ from swarm.client.operations.convergence import wait_for_removal
 from swarm.client.operations.plans import find_changes
 from swarm.client.operations.stack_builds import build_stack
 from swarm.client.operations.stacks import (
+    fill_volumes,
     load_stack,
     plan_stack,
     read_project,
@@ -49,6 +51,7 @@ _NOT_WAITING = (
     help="Exit immediately instead of waiting for the stack services to converge",
     default=True,
 )
+@import_flag
 @docker_bool_option("--no-cache", help="Build the images again, without the cache")
 @docker_bool_option("--prune", help="Prune services that are no longer referenced")
 @plan_flags
@@ -71,6 +74,7 @@ def deploy(
     session: Session,
     name: str,
     detach: bool,
+    imports: tuple[str, ...],
     no_cache: bool,
     prune: bool,
     pull: bool,
@@ -90,15 +94,26 @@ def deploy(
     login = partial(registry_auth, session.environment) if with_registry_auth else None
     builds = [replace(b, pull=b.pull or pull, no_cache=b.no_cache or no_cache) for b in read.builds]
     read = replace(read, builds=builds)
+    files = prepare_files(client, read, imports, quiet=quiet or plan)
     if plan:
         planned, warnings = plan_stack(
-            client, read, prune=prune, check_index=check_index, resolve=resolve_image, login=login
+            client,
+            read,
+            prune=prune,
+            check_index=check_index,
+            resolve=resolve_image,
+            login=login,
+            files=files,
         )
         print_warnings(warnings)
         raise click.exceptions.Exit(print_plan(planned, format))
     print_warnings(resolve_images(client, read, resolve_image, login))
     with print_build(quiet=quiet) as on_output:
         build_stack(client, read, on_output)
+    on_start = partial(print_import, read, quiet=quiet)
+    fill_volumes(
+        client, read, files.imports, prune=prune, check_index=check_index, on_start=on_start
+    )
     answer = send_stack(client, read, prune=prune, check_index=check_index, login=login)
     print_deployment(answer, quiet=quiet)
     is_explicit = was_given(click.get_current_context(), "detach")

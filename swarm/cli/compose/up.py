@@ -16,6 +16,7 @@ from swarm.cli.compose.deploy import print_deployment
 from swarm.cli.compose.files import ComposeOptions, print_notes
 from swarm.cli.compose.images import image_flags, provide_images, select_builds, select_pulled
 from swarm.cli.compose.output import ProjectOutput
+from swarm.cli.compose.project_files import import_flag, prepare_files, print_import
 from swarm.cli.compose.running import parse_scale
 from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.stop import timeout_option
@@ -35,8 +36,9 @@ from swarm.cli.service.plan import print_plan
 from swarm.client.operations.digests import pin_images
 from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import plan_stack, send_stack
+from swarm.client.operations.stacks import fill_volumes, plan_stack, send_stack
 from swarm.client.registry_logins import registry_auth
+from swarm.compose.project_files import ProjectFiles
 from swarm.compose.stack import Stack
 from swarm.model.limits import NAME_LENGTH_MAX
 
@@ -59,6 +61,7 @@ registry_auth_option = docker_bool_option(
 )
 _create_flags = option_group(
     image_flags,
+    import_flag,
     docker_bool_option("--no-build", help="Don't build an image, even if it's policy"),
     docker_bool_option(
         "--force-recreate",
@@ -123,16 +126,16 @@ _create_flags = option_group(
 @_create_flags
 @click.pass_obj
 def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
-    stack = _read_request(options, services, flags)
+    stack, files = _read_request(options, services, flags)
     named = _find_names(stack, services) or stack.names
     if flags["plan"]:
-        return _plan(options, Deployment.prepare(options.session, stack, flags), named, flags)
+        return _plan(Deployment.prepare(options.session, stack, files, flags), named, flags)
     watcher = None
     if flags["watch"]:
         watcher = Watcher(
             options.session.client, stack, named, quiet=flags["quiet_build"] or flags["quiet"]
         )
-    deployment = Deployment.prepare(options.session, stack, flags)
+    deployment = Deployment.prepare(options.session, stack, files, flags)
     startup = Startup(deployment.before, must_run=flags["wait"], quiet=flags["quiet"])
     is_attached = not (flags["detach"] or flags["wait"] or flags["no_start"])
     if flags["wait_timeout"] is not None and (is_attached or flags["no_start"]):
@@ -155,8 +158,8 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
 @click.pass_obj
 def create(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> None:
     flags |= {"no_start": True, "no_deps": False, "always_recreate_deps": False, "quiet": False}
-    stack = _read_request(options, services, flags)
-    deployment = Deployment.prepare(options.session, stack, flags)
+    stack, files = _read_request(options, services, flags)
+    deployment = Deployment.prepare(options.session, stack, files, flags)
     _submit(deployment, _find_names(stack, services) or stack.names, flags)
 
 
@@ -172,10 +175,11 @@ def watch(options: ComposeOptions, services: tuple[str, ...], no_up: bool, **fla
     client, stack = options.session.client, options.load_stack(services)
     print_notes(stack.notes)
     named = _find_names(stack, services) or stack.names
+    files = prepare_files(client, stack, (), quiet=no_up, prefers_binds=True)
     watcher = Watcher(client, stack, named, quiet=flags["quiet"])
     if not no_up:
         flags |= {"build": True, "pull": "policy", "quiet_build": False}
-        deployment = Deployment.prepare(options.session, stack, flags)
+        deployment = Deployment.prepare(options.session, stack, files, flags)
         deployment.submit()
         Startup(deployment.before).wait(client, stack.names)
     watcher.run()
@@ -187,11 +191,14 @@ class Deployment:
 
     session: Session
     stack: Stack
+    files: ProjectFiles
     before: Sequence[ServiceState]
     with_registry_auth: bool
 
     @classmethod
-    def prepare(cls, session: Session, stack: Stack, flags: dict[str, Any]) -> Deployment:
+    def prepare(
+        cls, session: Session, stack: Stack, files: ProjectFiles, flags: dict[str, Any]
+    ) -> Deployment:
         """Build and pull the stack's images according to `flags`, and read the current state.
 
         Raise SwarmError if the project's name is too long, or if a build or a pull fails.
@@ -200,7 +207,7 @@ class Deployment:
         if not flags.get("plan"):
             provide_images(session, stack, flags)
         before = read_states(session.client, services_of(session.client, stack.name))
-        return cls(session, stack, before, flags["with_registry_auth"])
+        return cls(session, stack, files, before, flags["with_registry_auth"])
 
     def submit(
         self,
@@ -213,6 +220,10 @@ class Deployment:
     ) -> None:
         """Deploy the stack that `revise_stack` returns."""
         stack, client = self.revise_stack(recreate, keep), self.session.client
+        on_start, imports = partial(print_import, stack, quiet=quiet), self.files.imports
+        fill_volumes(
+            client, stack, imports, prune=prune, check_index=check_index, on_start=on_start
+        )
         answer = send_stack(client, stack, prune=prune, check_index=check_index, login=self.login)
         print_deployment(answer, quiet=quiet)
 
@@ -248,8 +259,13 @@ def _check_project_name(stack: Stack) -> None:
         )
 
 
-def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[str, Any]) -> Stack:
-    """Load the stack and apply `--no-deps` and `--scale`. Raise CliError if flags conflict."""
+def _read_request(
+    options: ComposeOptions, services: Sequence[str], flags: dict[str, Any]
+) -> tuple[Stack, ProjectFiles]:
+    """Load the stack with its files, and apply `--no-deps` and `--scale`.
+
+    Raise CliError if flags conflict.
+    """
     for pair in _CONFLICTS:
         if all(map(flags.get, pair)):
             one, other = (name.replace("_", "-") for name in pair)
@@ -269,7 +285,8 @@ def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[
                 f"Service {service} can't be scaled, because its mode is not replicated."
             )
         spec.replicated.replicas = replicas
-    return stack
+    client, quiet = options.session.client, flags["quiet"] or flags.get("plan", False)
+    return stack, prepare_files(client, stack, flags["imports"], quiet=quiet, prefers_binds=True)
 
 
 def _apply_flags(
@@ -289,17 +306,20 @@ def _apply_flags(
     return recreate, active if flags["no_recreate"] else set()
 
 
-def _plan(
-    options: ComposeOptions, deployment: Deployment, named: Sequence[str], flags: dict[str, Any]
-) -> int:
+def _plan(deployment: Deployment, named: Sequence[str], flags: dict[str, Any]) -> int:
     """Print what `_submit` would do after the pulls and builds. Return the exit code."""
-    client, prune = options.session.client, flags["remove_orphans"]
+    client, prune = deployment.session.client, flags["remove_orphans"]
     stack = deployment.revise_stack(*_apply_flags(deployment, named, flags))
     deployed = {state.name: state.view.spec for state in deployment.before}
     print_warnings(pin_images(client, select_pulled(stack, flags), deployed, deployment.login))
     stack = select_builds(client, stack, flags)
     answer, _ = plan_stack(
-        client, stack, prune=prune, check_index=flags["check_index"], resolve=None
+        client,
+        stack,
+        prune=prune,
+        check_index=flags["check_index"],
+        resolve=None,
+        files=deployment.files,
     )
     return print_plan(answer, flags["format"])
 

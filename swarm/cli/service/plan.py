@@ -18,6 +18,7 @@ from swarm.client.operations.plans import (
     action_of,
     diff_specs,
     find_changes,
+    is_sent_file,
     kind_of,
     plan_to_json,
 )
@@ -82,6 +83,7 @@ def change_lines(
     lines += [
         f"{VERB_BY_ACTION[change.action]} {NOUN_BY_TABLE[change.table]} {change.name}"
         for change in answer.stack_changes
+        if not is_sent_file(change)
     ]
     lines += [
         f"{'abandon' if one.abandoned else 'use'} {one.description}" for one in answer.volumes

@@ -7,9 +7,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from swarm import api
-from swarm.client.operations.plans import Difference, diff_specs
-from swarm.model.docker.service import readable_spec_to_json
+from swarm.client.operations.plans import Difference, comparable_json, diff_specs
 from swarm.model.messages import copy_with
+from swarm.model.project_files import SENT_LABEL_PREFIX
 from swarm.model.stacks import is_internal_label, short_name
 
 _IMAGE_PATH = "ContainerSpec.Image"
@@ -69,7 +69,7 @@ def _describe_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[st
 
 def find_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[Difference]:
     """Return the differences between two specs, without the details that swarm has filled in."""
-    before, after = (readable_spec_to_json(_as_written(spec)) for spec in (old, new))
+    before, after = (comparable_json(_as_written(spec)) for spec in (old, new))
     return sorted(diff_specs(before, after), key=lambda one: one.path != _IMAGE_PATH)
 
 
@@ -79,7 +79,8 @@ def _as_written(spec: api.ServiceSpec) -> api.ServiceSpec:
     container = copy.task.container
     for labels in (copy.annotations.labels, container.labels):
         for key in list(filter(is_internal_label, labels)):
-            del labels[key]
+            if not key.startswith(SENT_LABEL_PREFIX):  # These give the sent files their paths.
+                del labels[key]
     copy.task.force_update = 0
     # The platforms are those of the image.
     copy.task.placement.ClearField("platforms")

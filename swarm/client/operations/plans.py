@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, cast
@@ -12,6 +13,8 @@ from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_spec_to_json
 from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.docker.template_types import DURATION_KEYS
+from swarm.model.messages import copy_with
+from swarm.model.project_files import list_sent_files, sent_file_version
 from swarm.model.units import bytes_size, format_cpus, format_duration
 
 NOUN_BY_TABLE = {
@@ -110,6 +113,26 @@ def _format_value(path: tuple[str, ...], value: object) -> str | None:
     return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
 
 
+def is_sent_file(change: api.StackChange) -> bool:
+    """Return True for the secret of a project's file. The services' differences name its path."""
+    return change.table == api.TABLE_SECRET and bool(sent_file_version(change.name))
+
+
+def comparable_json(spec: api.ServiceSpec) -> Json:
+    """Return a spec for `diff_specs`. Each sent file is a key with its path in the project."""
+    sent = list(list_sent_files(spec))
+    names = {secret.secret_name for _, secret in sent}
+    rest = copy_with(spec)
+    rest.task.container.ClearField("secrets")
+    others = (one for one in spec.task.container.secrets if one.secret_name not in names)
+    rest.task.container.secrets.extend(others)
+    return readable_spec_to_json(rest) | {
+        f"File {path}": f"version {sent_file_version(secret.secret_name)}"
+        + (", executable" if secret.file.mode & stat.S_IXUSR else "")
+        for path, secret in sent
+    }
+
+
 def find_changes(answer: api.PlanResponse) -> tuple[list[list[Difference]], bool]:
     """Return the differences in each planned object, and whether the plan changes anything."""
     diffs = [_diff_object(planned) for planned in answer.objects]
@@ -122,8 +145,8 @@ def _diff_object(planned: api.PlannedObject) -> list[Difference]:
     if planned.HasField("old_node"):
         new = node_spec_to_json(planned.new_node) if planned.HasField("new_node") else {}
         return diff_specs(node_spec_to_json(planned.old_node), new)
-    old = readable_spec_to_json(planned.old_service) if planned.HasField("old_service") else {}
-    new = readable_spec_to_json(planned.new_service) if planned.HasField("new_service") else {}
+    old = comparable_json(planned.old_service) if planned.HasField("old_service") else {}
+    new = comparable_json(planned.new_service) if planned.HasField("new_service") else {}
     return diff_specs(old, new)
 
 

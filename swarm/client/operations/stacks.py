@@ -16,11 +16,14 @@ from swarm.client.operations.builds import read_file
 from swarm.client.operations.convergence import wait_for_services
 from swarm.client.operations.digests import keep_image, pin_images
 from swarm.client.operations.images import find_image
+from swarm.client.operations.imports import import_files
+from swarm.client.operations.project_files import resolve_files
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, full_name, plan_builds
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project, format_notes
+from swarm.compose.project_files import Import, ProjectFiles
 from swarm.compose.stack import Stack, stack_of
 from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
@@ -44,15 +47,23 @@ def load_stack(
 
 
 def deploy_stack(
-    client: Client, stack: Stack, *, prune: bool = False, login: Callable[[str], str] | None = None
+    client: Client,
+    stack: Stack,
+    *,
+    prune: bool = False,
+    login: Callable[[str], str] | None = None,
+    imports: Sequence[str] = (),
 ) -> list[str]:
     """Pin and build a stack's images, and deploy it in one atomic change. Return the warnings.
 
     With `prune`, remove its services that the files no longer have. `login` returns the registry
-    credentials for an image.
+    credentials for an image. `imports` are relative paths to copy into volumes, as with `--import`.
     """
-    warnings = [*format_notes(stack.notes), *resolve_images(client, stack, "always", login)]
+    files = resolve_files(client, stack, imports)
+    notes = format_notes([*stack.notes, *files.notes])
+    warnings = [*notes, *resolve_images(client, stack, "always", login)]
     build_stack(client, stack)
+    fill_volumes(client, stack, files.imports, prune=prune)
     return [*warnings, *send_stack(client, stack, prune=prune, login=login).warnings]
 
 
@@ -64,22 +75,57 @@ def plan_stack(
     check_index: int | None = None,
     resolve: str | None = "always",
     login: Callable[[str], str] | None = None,
+    files: ProjectFiles | None = None,
 ) -> tuple[api.PlanResponse, list[str]]:
     """Return what `deploy_stack` would build and change, and the warnings. Change nothing.
 
     `resolve` is the value of `--resolve-image`, or None to leave pulled images as they are.
+    Pass `files` if you have called `resolve_files` already.
     """
-    stack = replace(stack, services=[copy_with(spec) for spec in stack.services])
-    warnings = resolve_images(client, stack, resolve, login) if resolve else []
+    stack = replace(stack, services=[*map(copy_with, stack.services)], secrets=[*stack.secrets])
+    warnings: list[str] = []
+    if files is None:
+        files = resolve_files(client, stack)
+        warnings += format_notes(files.notes)
+    warnings += resolve_images(client, stack, resolve, login) if resolve else []
     builds = plan_builds(client, stack)
-    request = deploy_request(stack, prune=prune, check_index=check_index)
-    with locate_errors(stack):
-        answer = client.cluster.plan([api.PlannedChange(deploy_stack=request)])
+    answer = _plan_request(client, stack, prune=prune, check_index=check_index)
     answer.builds.extend(builds)
+    answer.notes.extend(
+        f"The volume {one.volume.name} gets the files of {stack.short_path(one.path)} first."
+        for one in files.imports
+        if one.has_files
+    )
     for planned in answer.objects:
         if (image := planned.new_service.task.container.image).endswith(UNBUILT_ID):
             planned.new_service.task.container.image = f"{image.partition('@')[0]} (new build)"
     return answer, warnings
+
+
+def _plan_request(
+    client: Client, stack: Stack, *, prune: bool, check_index: int | None
+) -> api.PlanResponse:
+    request = deploy_request(stack, prune=prune, check_index=check_index)
+    with locate_errors(stack):
+        return client.cluster.plan([api.PlannedChange(deploy_stack=request)])
+
+
+def fill_volumes(
+    client: Client,
+    stack: Stack,
+    imports: Sequence[Import],
+    *,
+    prune: bool,
+    check_index: int | None = None,
+    on_start: Callable[[Import], object] = lambda _: None,
+) -> None:
+    """Carry out the imports of a stack that is ready to be sent, or raise SwarmError.
+
+    A plan chooses the nodes. It also makes sure that the managers would accept the stack.
+    """
+    if imports:
+        planned = _plan_request(client, stack, prune=prune, check_index=check_index).started
+        import_files(client, stack, imports, planned, on_start)
 
 
 def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None) -> None:

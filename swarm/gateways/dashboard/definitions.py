@@ -134,6 +134,7 @@ def read_pasted_stack(name: str, text: str) -> Stack:
     except (ComposeError, SwarmError) as error:
         raise _needs_files(needed) if needed else SwarmError(str(error)) from None
     needed += [build.context for build in stack.builds]
+    needed += map(stack.short_path, stack.relative_paths)
     sources = (mount.source for spec in stack.services for mount in spec.task.container.mounts)
     needed += [source for source in sources if f"{source}/".startswith(f"{_FOLDER}/")]
     if needed:

@@ -15,12 +15,13 @@ from swarm.model.limits import (
 def check_capacity(store: Store, transaction: api.Transaction) -> str | None:
     """Return an error message if the transaction exceeds a capacity limit, otherwise None."""
     size = transaction.ByteSize()
-    if size > TRANSACTION_BYTES_MAX:
+    created = [change.create for change in transaction.changes if change.HasField("create")]
+    content = sum(len(row.secret.spec.data) + len(row.config.spec.data) for row in created)
+    if size - content > TRANSACTION_BYTES_MAX:
         return (
             f"The request is too large ({size / (1 << 20):.1f} MiB). Split it into parts of "
             f"at most {TRANSACTION_BYTES_MAX / (1 << 20):.1f} MiB."
         )
-    created = [change.create for change in transaction.changes if change.HasField("create")]
     bytes_max = max(STORE_BYTES_MAX, STORE_BYTES_PER_NODE_MAX * store.nodes_total)
     if created and store.size + size > bytes_max:
         return (

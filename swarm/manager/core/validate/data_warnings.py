@@ -17,6 +17,7 @@ from swarm.manager.core.volumes.policy import (
     policy_of,
 )
 from swarm.model.modes import is_per_node
+from swarm.model.project_files import sent_file_version
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import join_names
@@ -136,7 +137,9 @@ def _describe_lost_backups(view: View, row: api.ServiceRevision) -> Iterator[str
 
 def _describe_older_secrets(view: View, row: api.ServiceRevision) -> Iterator[str]:
     """Yield a warning for each secret that replaces a newer one, as it does in a rollback."""
-    wanted = row.spec.task.container.secrets
+    # People expect a rollback to bring back a project's old files.
+    secrets = row.spec.task.container.secrets
+    wanted = [one for one in secrets if not sent_file_version(one.secret_name)]
     present = view.current_spec(row.service_id).task.container.secrets if wanted else ()
     secret_by_file = {one.file.name: view.secret(one.secret_id) for one in present}
     for reference in wanted:

@@ -11,10 +11,8 @@ from swarm.manager.core.errors import InvalidRequest, out_of_sequence
 from swarm.manager.core.store import Ids, View, noun_of, table_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
+from swarm.model.limits import CONFIG_BYTES_END, SECRET_BYTES_END
 
-# Secrets and configs must be smaller than these sizes, as in Docker.
-SECRET_BYTES_END = 500 << 10
-CONFIG_BYTES_END = 1000 << 10
 NAME_LENGTH_MAX = 64
 TEMPLATE_DRIVERS = ("", "golang")
 _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")

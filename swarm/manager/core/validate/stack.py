@@ -38,6 +38,7 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.placeholders import select_checked_templates
+from swarm.model.project_files import sent_file_version
 from swarm.model.restart import furthest_per_slot, has_run
 from swarm.model.settings import SCHEDULE, has_schedule
 from swarm.model.stacks import EMPTY_STACK_NAME, STACK_LABEL, STACK_NAME, short_name
@@ -218,6 +219,9 @@ class Deployment:
         for spec in specs:
             if spec.data != spec_by_name[name := spec.annotations.name].data:
                 raise InvalidRequest(f"Two {noun}s named {name} differ in content. Rename one.")
+        # Nothing declares a sent file that was deleted from its folder, so nothing would remove it.
+        for name in sorted(filter(sent_file_version, versions.keys() - spec_by_name.keys())):
+            self.outdated += versions[name]
         names: dict[str, str] = {}
         for name, spec in spec_by_name.items():
             with prefix_errors(f"{noun} {name}"):

@@ -148,9 +148,7 @@ def _complete_mount(mount: api.Mount, identity: Identity) -> None:
     if is_named_volume(mount):
         mount.volume_labels[CLUSTER_LABEL] = identity.cluster_id
     if mount.type != api.MOUNT_TYPE_BIND:
-        mount.bind_create_source = (
-            False  # Docker refuses this, so we create subpaths ourselves.
-        )
+        mount.bind_create_source = False  # Docker refuses this, so we create subpaths ourselves.
     if mount.volume_options:
         mount.volume_driver = mount.volume_driver or "local"
     if mount.type == api.MOUNT_TYPE_TMPFS:

@@ -1,0 +1,156 @@
+"""Fill new volumes with a project's files, before any of its services starts (decision 84).
+
+A one-off container mounts the volumes, and receives the files as `cp` sends them. Until the files
+are durable, a volume has a definition with IMPORTING_LABEL, which stops every deployment.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing, suppress
+
+from swarm import api
+from swarm.client import Client, SwarmError
+from swarm.client.operations.containers import remove_if_exists
+from swarm.client.operations.convergence import wait_for_removal, wait_for_services
+from swarm.client.operations.service_states import follow_states
+from swarm.client.operations.services import services_of
+from swarm.client.operations.tree_archives import send_marker, send_tree
+from swarm.client.operations.volumes import remove_once_free
+from swarm.compose.file_mounts import mount_volume
+from swarm.compose.project_files import Import
+from swarm.compose.stack import Stack
+from swarm.model.networks import NONE
+from swarm.model.project_files import IMPORTING_LABEL
+from swarm.model.reference import DEMO_NAME
+from swarm.model.settings import BACKUP, NO_BACKUP
+from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL, STACK_LABEL
+from swarm.model.tasks import is_terminal
+
+_FOLDER, _MARKER = "/import", "complete"
+_SCRIPT = f"trap 'exit 1' TERM; until [ -e /{_MARKER} ]; do sleep 0.2; done; sync"
+# With its suffix, the container's name has at most 63 characters.
+_STACK_LENGTH_MAX = 47
+
+
+def import_files(
+    client: Client,
+    stack: Stack,
+    imports: Sequence[Import],
+    planned: Sequence[api.PlannedTask],
+    on_start: Callable[[Import], object],
+) -> None:
+    """Create and fill each volume on the node of a `planned` task that mounts it.
+
+    If that fails, remove the volumes and raise SwarmError.
+    """
+    names = {one.volume.name for one in imports}
+    volumes = [one for one in client.volumes.list().volumes if one.name in names]
+    if taken := next((one for one in volumes if IMPORTING_LABEL not in one.labels), None):
+        raise SwarmError(f"Somebody has created the volume {taken.name} meanwhile. Deploy again.")
+    _discard(client, stack.name, names)
+    try:
+        marks = [
+            client.volumes.create(api.Volume(name=volume.name, labels={IMPORTING_LABEL: "true"}))
+            for volume in (one.volume for one in imports if one.has_files)
+        ]
+        for constraints, together in _group_by_place(stack, imports, planned).items():
+            _fill(client, _write_spec(stack.name, together, constraints), together, on_start)
+    except (SwarmError, KeyboardInterrupt):
+        with suppress(SwarmError):  # The marks stay then.
+            _discard(client, stack.name, names)
+        raise
+    for mark in marks:
+        client.volumes.remove_definition(mark.id)
+
+
+def _discard(client: Client, stack: str, names: Collection[str]) -> None:
+    """Remove the containers and the volumes of an import that isn't complete."""
+    service_ids = [
+        view.service.id
+        for view in services_of(client, stack)
+        if IMPORTING_LABEL in view.spec.annotations.labels
+        if any(mount.source in names for mount in view.spec.task.container.mounts)
+    ]
+    for service_id in service_ids:
+        remove_if_exists(client, service_id)
+    wait_for_removal(client, service_ids)
+    remove_once_free(client, [one for one in client.volumes.list().volumes if one.name in names])
+
+
+def _group_by_place(
+    stack: Stack, imports: Sequence[Import], planned: Sequence[api.PlannedTask]
+) -> dict[tuple[str, ...], list[Import]]:
+    """Map placement constraints to the imports that need them."""
+    # Tasks of global services come first, so that the others replace them.
+    ordered = sorted(planned, key=lambda task: bool(task.slot))
+    groups: dict[tuple[str, ...], list[Import]] = {}
+    for one in imports:
+        users = {
+            spec.annotations.name: spec.task.placement.constraints
+            for spec in stack.services
+            if any(mount.source == one.volume.name for mount in spec.task.container.mounts)
+        }
+        nodes = [f"node.id=={task.node_id}" for task in ordered if task.service_name in users]
+        # A scheduled job has no task in the plan.
+        constraints = nodes[-1:] or sorted({text for texts in users.values() for text in texts})
+        groups.setdefault(tuple(constraints), []).append(one)
+    return groups
+
+
+def _write_spec(
+    stack: str, imports: Sequence[Import], constraints: Sequence[str]
+) -> api.ServiceSpec:
+    labels = {
+        STACK_LABEL: stack,
+        RUN_LABEL: "true",
+        ONE_OFF_OF_LABEL: f"{stack}_import",
+        IMPORTING_LABEL: "true",
+        BACKUP.label: NO_BACKUP,
+    }
+    name = f"{stack[:_STACK_LENGTH_MAX]}_import-{secrets.token_hex(4)}"
+    mounts = (
+        mount_volume(one.volume._replace(subpath=""), f"{_FOLDER}/{one.volume.name}")
+        for one in imports
+    )
+    task = api.TaskSpec(
+        container=api.ContainerSpec(image=DEMO_NAME, command=["sh", "-c", _SCRIPT], mounts=mounts),
+        restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE),
+        placement=api.Placement(constraints=constraints),
+        networks=[api.NetworkReference(network_id=NONE)],
+    )
+    return api.ServiceSpec(
+        annotations=api.Annotations(name=name, labels=labels),
+        task=task,
+        replicated=api.ReplicatedService(replicas=1),
+    )
+
+
+def _fill(
+    client: Client,
+    spec: api.ServiceSpec,
+    imports: Sequence[Import],
+    on_start: Callable[[Import], object],
+) -> None:
+    service_id = client.services.create(spec).service.service.id
+    wait_for_services(client, [service_id], verify_s=0)
+    task_id = client.tasks.list(service_ids=[service_id])[0].task.id
+    for one in imports:
+        on_start(one)
+        target = f"{_FOLDER}/{one.volume.name}/{one.volume.subpath}"
+        send_tree(client, task_id, one.path, target, only_folders=not one.has_files)
+    send_marker(client, task_id, _MARKER)
+    _await_success(client, service_id, task_id)
+    client.services.remove(service_id)
+    wait_for_removal(client, [service_id])
+
+
+def _await_success(client: Client, service_id: str, task_id: str) -> None:
+    with closing(follow_states(client, [service_id])) as changes:
+        for _ in changes:
+            view = client.tasks.get(task_id)
+            if view.task.status.state == api.TASK_STATE_COMPLETE:
+                return
+            if view.node_down or is_terminal(view.task):
+                raise SwarmError("The node hasn't confirmed the imported files. Deploy again.")

@@ -1,0 +1,101 @@
+"""Turn the relative paths of a Compose project into secrets and volumes (decision 84)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from swarm import api
+from swarm.client import Client, RefusedError, SwarmError
+from swarm.client.operations.local_disk import LocalDisk
+from swarm.client.operations.services import services_of
+from swarm.compose.errors import PathsError
+from swarm.compose.file_mounts import apply_project_files
+from swarm.compose.project_files import ClusterData, NodePath, ProjectFiles, place_files
+from swarm.compose.sent_files import merge_listings
+from swarm.compose.stack import Stack
+from swarm.model.reference import is_loopback
+from swarm.model.units import human_size, join_names
+from swarm.model.volumes import is_folder, is_inside
+
+
+def resolve_files(
+    client: Client, stack: Stack, imports: Sequence[str] = (), *, keeps_binds: bool = False
+) -> ProjectFiles:
+    """Replace the stack's mounts of relative paths, in place. The cluster isn't changed.
+
+    `imports` are the values of `--import`, and `keeps_binds` is as in `place_files`. Pass the
+    result's imports to `fill_volumes` before you send the stack. Raise SwarmError for a bad path.
+    """
+    paths = [_find_imported(stack, path) for path in imports]
+    if not stack.list_relative_mounts():
+        return ProjectFiles()
+    disk = LocalDisk(stack.folder)
+    cluster = ClusterData(
+        [view.spec for view in services_of(client, stack.name)],
+        client.volumes.list().volumes,
+        list(_list_folders(client)),
+    )
+    try:
+        files = place_files(stack, disk, cluster, paths, keeps_binds=keeps_binds)
+        apply_project_files(stack, files, disk)
+    except PathsError as error:
+        raise SwarmError(str(error)) from None
+    except OSError as error:
+        raise SwarmError(f"Can't read {error.filename}: {error.strerror}") from None
+    return files
+
+
+def describe_files(stack: Stack, files: ProjectFiles) -> Iterator[str]:
+    """Yield a line for the paths that are sent, and one for those that get new volumes."""
+    sent = {path: listing for path, listing in files.listing_by_path.items() if listing.files}
+    if sent:
+        total = merge_listings(sent.values())
+        count = f"{len(total.files)} file{'s' * (len(total.files) > 1)}"
+        is_writable = any(stack.relative_paths[path].writer for path in sent)
+        yield (
+            f"Sending {join_names([*map(stack.short_path, sent)])} ({count}, "
+            f"{human_size(total.size_bytes, 3)}). Containers can only read them."
+            f"{' If a program must write to a path, pass --import PATH.' * is_writable}"
+        )
+    stored = [f"{stack.short_path(p)} in the volume {v.name}" for p, v in files.new_volumes.items()]
+    if stored:
+        yield f"Storing {join_names(stored)}."
+
+
+def warn_of_binds(client: Client, stack: Stack, files: ProjectFiles) -> list[str]:
+    """Return a warning if relative paths stay bind mounts, although other machines lack them."""
+    bound = [path for path, one in files.source_by_path.items() if isinstance(one, NodePath)]
+    addresses = {view.node.status.address for view in client.nodes.list()} if bound else set[str]()
+    # The nodes of a local cluster have loopback addresses, and share their machine's disk.
+    if sum(not is_loopback(address) for address in addresses) < 2:
+        return []
+    warning = (
+        f"Only this machine has {join_names([*map(stack.short_path, bound)])}, but containers may "
+        "run on others. To send the files to every node, use `swarmctl stack deploy`."
+    )
+    return [warning]
+
+
+def _find_imported(stack: Stack, written: str) -> str:
+    """Return the absolute path for a value of `--import`, as the file or a shell writes it."""
+    for folder in (stack.folder, Path.cwd()):
+        path = os.path.normpath(Path(folder, written))
+        if written and any(is_inside(mounted, path) for mounted in stack.relative_paths):
+            return path
+    known = join_names(sorted(map(stack.short_path, stack.relative_paths)))
+    hint = f"Choose one of {known}." if known else "The file has no relative paths."
+    raise SwarmError(f"Can't import {written}, because no service mounts it. {hint}")
+
+
+def _list_folders(client: Client) -> Iterator[api.VolumeRecord]:
+    """Yield the records of the nodes' folders that hold data. Only admins can see them."""
+    try:
+        for page in client.cluster.watch(api.WatchRequest(tables=[api.TABLE_VOLUME_RECORD])):
+            records = (event.object.volume_record for event in page.events)
+            yield from (one for one in records if is_folder(one.name) and not one.abandoned)
+            if page.current:
+                return
+    except RefusedError:
+        return  # The managers still refuse a deployment that would hide a folder's data.

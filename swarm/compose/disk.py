@@ -1,0 +1,77 @@
+"""What the rule for a project's files has to know about the client's disk."""
+
+from __future__ import annotations
+
+import posixpath
+import stat
+from collections.abc import Iterator
+from typing import NamedTuple, Protocol
+
+from swarm.model.volumes import is_inside
+
+# Git can't store an empty folder, so people put one of these files into it.
+PLACEHOLDERS = (".gitkeep", ".keep", ".gitignore")
+GIT_FOLDER = ".git"
+
+
+class Status(NamedTuple):
+    """The status of the file that a path leads to. The mode is 0 if the file is missing."""
+
+    # The path with all links resolved.
+    real_path: str
+    mode: int = 0
+    size_bytes: int = 0
+    uid: int = 0
+    gid: int = 0
+
+    @property
+    def is_folder(self) -> bool:
+        return stat.S_ISDIR(self.mode)
+
+    @property
+    def is_file(self) -> bool:
+        return stat.S_ISREG(self.mode)
+
+
+class Disk(Protocol):
+    """The client's files, by their absolute paths. The methods raise OSError."""
+
+    @property
+    def root(self) -> str:
+        """The real path of the project's Git checkout, or else of the Compose file's folder."""
+        ...
+
+    def read_status(self, path: str) -> Status: ...
+
+    def list_names(self, folder: str) -> list[str]: ...
+
+    def read_file(self, path: str) -> bytes: ...
+
+    def list_tracked(self, folder: str) -> list[str]:
+        """Return the names of the files in and below a folder that Git tracks."""
+        ...
+
+
+def is_in_project(disk: Disk, status: Status) -> bool:
+    """Return True if a file may be sent. Git's own folder can hold a CI job's credentials."""
+    parts = status.real_path.removeprefix(disk.root).split("/")
+    return is_inside(status.real_path, disk.root) and GIT_FOLDER not in parts
+
+
+def has_files(disk: Disk, path: str) -> bool:
+    """Return False for a missing path, and for a folder with only placeholders and such folders."""
+    try:
+        return any(_walk_files(disk, disk.read_status(path).real_path))
+    except PermissionError:  # A database keeps other users out of its folder.
+        return True
+
+
+def _walk_files(disk: Disk, real_path: str) -> Iterator[str]:
+    pending = [real_path]
+    while pending:
+        status = disk.read_status(path := pending.pop())
+        if status.real_path != path or (status.mode and not status.is_folder):
+            yield path
+        elif status.is_folder:
+            names = (name for name in disk.list_names(path) if name not in PLACEHOLDERS)
+            pending += (posixpath.join(path, name) for name in names)

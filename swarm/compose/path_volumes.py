@@ -1,0 +1,107 @@
+"""Names the volumes that store a project's paths, and recognizes them in the cluster."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from swarm import api
+from swarm.compose.stack import Stack
+from swarm.model.project_files import (
+    FILE_LABEL,
+    IMPORTED_LABEL,
+    IMPORTING_LABEL,
+    PATH_LABEL,
+    hash_path,
+)
+from swarm.model.stacks import STACK_LABEL
+from swarm.model.volumes import is_named_volume
+
+_NOT_IN_A_NAME = re.compile(r"[^a-zA-Z0-9_.-]+")
+# A volume's name has up to 200 characters, which include the stack's name and perhaps a hash.
+_PATH_LENGTH_MAX = 120
+_KEPT_LABELS = (FILE_LABEL, IMPORTED_LABEL)
+
+
+class PathVolume(NamedTuple):
+    """A volume that holds everything at and below one path, or the part of it at `subpath`."""
+
+    name: str
+    labels: Mapping[str, str]
+    subpath: str = ""
+
+
+class PathVolumes:
+    """A stack's volumes, by paths in the project such as "./data"."""
+
+    def __init__(
+        self, stack: Stack, deployed: Iterable[api.ServiceSpec], volumes: Iterable[api.Volume]
+    ) -> None:
+        self._stack = stack.name
+        self._declared = {mount.source for mount in _list_named(stack.services)}
+        # A node that is down doesn't report its volumes' labels, but the services still have them.
+        found = [(mount.source, mount.volume_labels) for mount in _list_named(deployed)]
+        found += [(volume.name, volume.labels) for volume in volumes]
+        self._labels_by_name: dict[str, dict[str, str]] = {}
+        for name, labels in found:
+            self._labels_by_name[name] = dict(labels) | self._labels_by_name.get(name, {})
+        self._name_by_path = {
+            labels[PATH_LABEL]: name
+            for name, labels in self._labels_by_name.items()
+            if PATH_LABEL in labels and labels.get(STACK_LABEL) == stack.name
+        }
+
+    @property
+    def paths(self) -> list[str]:
+        return list(self._name_by_path)
+
+    def find(self, path: str) -> PathVolume | None:
+        """Return the path's volume if it exists. Raise ValueError if the file declares it too.
+
+        A copy, a restore and `volume create` give a volume no stack. Its name then decides.
+        """
+        name = self._name_by_path.get(path, self.name_after(path))
+        labels = self._labels_by_name.get(name)
+        if path in self._name_by_path:
+            self._check_undeclared(name)
+        elif labels is None or STACK_LABEL in labels or name in self._declared:
+            return None
+        kept = {key: value for key, value in (labels or {}).items() if key in _KEPT_LABELS}
+        return self._claim(path, name, kept)
+
+    def is_partly_imported(self, name: str) -> bool:
+        return IMPORTING_LABEL in self._labels_by_name[name]
+
+    def add(self, path: str, labels: Mapping[str, str]) -> PathVolume:
+        """Return a new volume for the path, or raise ValueError if its name is taken."""
+        name = self._name_by_path.get(path, self.name_after(path))
+        if path not in self._name_by_path and name in {*self._labels_by_name, *self._declared}:
+            if IMPORTED_LABEL not in labels:
+                raise ValueError(
+                    f"would be stored in the volume {name}, but that name is taken. Rename one of "
+                    f"them, or pass --import {path} to get a volume with another name."
+                )
+            name = f"{name}-{hash_path(self._stack, path)}"
+        return self._claim(path, name, labels)
+
+    def _claim(self, path: str, name: str, labels: Mapping[str, str]) -> PathVolume:
+        own = {**labels, STACK_LABEL: self._stack, PATH_LABEL: path}
+        self._labels_by_name[name] = self._labels_by_name.get(name, {}) | own
+        self._name_by_path[path] = name
+        return PathVolume(name, own, labels.get(FILE_LABEL, ""))
+
+    def _check_undeclared(self, name: str) -> None:
+        if name in self._declared:
+            raise ValueError(
+                f"is stored in the volume {name}, which the file declares too. Mount it in only "
+                "one way, or rename the declared volume."
+            )
+
+    def name_after(self, path: str) -> str:
+        words = _NOT_IN_A_NAME.sub("_", path.lstrip("./"))[-_PATH_LENGTH_MAX:]
+        return f"{self._stack}_{words or 'project' + '-parent' * path.count('..')}"
+
+
+def _list_named(specs: Iterable[api.ServiceSpec]) -> list[api.Mount]:
+    return [m for spec in specs for m in spec.task.container.mounts if is_named_volume(m)]

@@ -1,0 +1,317 @@
+"""The rule for a project's relative paths, on a real folder with real Git."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from swarm import api
+from swarm.client.operations.local_disk import LocalDisk
+from swarm.client.operations.stacks import load_stack
+from swarm.compose.errors import PathsError
+from swarm.compose.file_mounts import apply_project_files
+from swarm.compose.project import format_notes
+from swarm.compose.project_files import ClusterData, ProjectFiles, place_files
+from swarm.compose.stack import Stack
+from swarm.model.limits import SECRET_BYTES_END, SENT_FILES_MAX
+from swarm.model.project_files import IMPORTING_LABEL, list_sent_files
+from swarm.model.stacks import STACK_LABEL
+from tests.support.needs import needs
+
+
+class Project:
+    """A folder with a Compose file, and the cluster that it is deployed to."""
+
+    stack: Stack
+    files: ProjectFiles
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.cluster = folder, ClusterData()
+        folder.mkdir(parents=True)
+
+    def write(self, *paths: str, content: bytes = b"text") -> None:
+        for path in paths:
+            (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / path).write_bytes(content)
+
+    def track(self, *paths: str) -> None:
+        self.write(*paths)
+        for command in (["init", "-q"], ["add", "-f", *paths]):
+            subprocess.run(["git", *command], cwd=self.folder, check=True)
+
+    def resolve(self, web: str, db: str = "", *, imports: str = "", **options) -> list[str]:
+        """Give the services these mounts, and describe what `web` gets."""
+        text = "services:\n"
+        for name, mounts in (("web", web), ("db", db)):
+            text += f"  {name}:\n    image: x\n    volumes: [{', '.join(mounts.split())}]\n"
+        (self.folder / "c.yml").write_text(text + "volumes: {named: }\n")
+        services = options.pop("services", ())
+        self.stack = load_stack("shop", str(self.folder / "c.yml"), services=services)
+        disk = LocalDisk(str(self.folder))
+        paths = [os.path.normpath(self.folder / path) for path in imports.split()]
+        self.files = place_files(self.stack, disk, self.cluster, paths, **options)
+        apply_project_files(self.stack, self.files, disk)
+        spec = self.stack.services[self.stack.names.index("shop_web")]
+        sent = (f"{one.file.name} <- {path}" for path, one in list_sent_files(spec))
+        return sorted([*map(_describe, spec.task.container.mounts), *sent])
+
+    def refuse(self, web: str, db: str = "", **options) -> str:
+        with pytest.raises(PathsError) as caught:
+            self.resolve(web, db, **options)
+        return str(caught.value).replace(f"{self.folder}/c.yml", "c.yml")
+
+    def deploy_and_remove(self) -> None:
+        """Leave only the volumes of the last resolved stack in the cluster."""
+        volumes = self.files.new_volumes.values()
+        made = [api.Volume(name=one.name, labels=one.labels) for one in volumes]
+        self.cluster = ClusterData(volumes=[*self.cluster.volumes, *made])
+
+    @property
+    def notes(self) -> str:
+        return "\n".join(format_notes(self.files.notes))
+
+
+def _describe(mount: api.Mount) -> str:
+    if mount.type == api.MOUNT_TYPE_TMPFS:
+        return f"{mount.target}/"
+    source = "/".join(filter(None, [mount.source, mount.volume_subpath]))
+    return f"{mount.target} = {source}{':ro' * mount.read_only}"
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Project:
+    return Project(tmp_path / "shop")
+
+
+def test_files_and_read_only_folders_are_sent(project: Project):
+    project.write("app.conf", "site/index.html", "site/css/a.css", "site/.git/config")
+    (project.folder / "site/empty").mkdir()
+    assert project.resolve("./app.conf:/etc/app.conf ./site:/www/:ro /srv:/srv") == [
+        "/etc/app.conf <- ./app.conf",
+        "/srv = /srv",
+        "/www/",
+        "/www/css/a.css <- ./site/css/a.css",
+        "/www/empty/",
+        "/www/index.html <- ./site/index.html",
+    ]
+    assert not project.notes
+
+
+def test_checkouts_with_other_paths_and_modes_give_one_spec(project: Project, tmp_path: Path):
+    other = Project(tmp_path / "ci" / "checkout")
+    for checkout, umask in ((project, 0o022), (other, 0o077)):
+        checkout.write("bin/run", "bin/notes")
+        (checkout.folder / "bin/run").chmod(0o777 & ~umask)
+        (checkout.folder / "bin/notes").chmod(0o666 & ~umask)
+        checkout.resolve("./bin:/opt:ro ./data:/data")
+    assert project.stack.services == other.stack.services
+    assert project.stack.secrets == other.stack.secrets
+    secrets = (one for spec in other.stack.services for one in spec.task.container.secrets)
+    assert [one.file.mode for one in secrets] == [0o444, 0o555]
+
+
+@needs("git")
+def test_writable_folder_is_sent_only_if_git_tracks_a_file(project: Project):
+    project.track("conf/a.ini", "data/.gitkeep")
+    assert project.resolve("./conf:/conf ./data:/data") == [
+        "/conf/",
+        "/conf/a.ini <- ./conf/a.ini",
+        "/data = shop_data",
+    ]
+    project.write("data/rows")
+    assert project.refuse("./conf:/conf", "./data:/data") == (
+        "c.yml:7: ./data has files, and db may write to it. To send them, add :ro. "
+        "To copy it into a volume once, pass --import ./data."
+    )
+
+
+def test_other_mounts_cover_the_files_of_a_sent_folder(project: Project):
+    project.write("app/main.py", "app/settings.py", "app/cache/old", "prod.py")
+    assert project.resolve("./app:/app:ro ./prod.py:/app/settings.py named:/app/cache") == [
+        "/app/",
+        "/app/cache = shop_named",
+        "/app/main.py <- ./app/main.py",
+        "/app/settings.py <- ./prod.py",
+    ]
+    assert len(project.stack.secrets) == 2
+
+
+def test_stored_path_is_the_same_through_every_mount(project: Project):
+    project.write("site/index.html")
+    assert project.resolve("./site:/www:ro ./data/db:/db:ro", "./site/up:/up ./data:/data") == [
+        "/db = shop_data/db:ro",
+        "/www/",
+        "/www/index.html <- ./site/index.html",
+        "/www/up = shop_site_up:ro",
+    ]
+
+
+def test_volume_stays_whatever_the_folder_holds_later(project: Project):
+    project.resolve("./data/db:/db")
+    project.deploy_and_remove()
+    project.write("data/db/stale")
+    assert project.resolve("./data/db:/db:ro") == ["/db = shop_data_db:ro"]
+    assert "aren't sent" in project.notes
+    assert "never overwritten" in project.refuse("./data/db:/db", imports="data/db")
+
+
+def test_new_outer_folder_shows_the_volume_inside_it(project: Project):
+    project.resolve("./data/db:/db")
+    project.deploy_and_remove()
+    assert project.resolve("./data:/all") == ["/all = shop_data", "/all/db = shop_data_db"]
+
+
+def test_copied_or_restored_volume_is_found_by_its_name(project: Project):
+    project.write("data/stale")
+    project.cluster = ClusterData(volumes=[api.Volume(name="shop_data")])
+    assert project.resolve("./data:/data") == ["/data = shop_data"]
+
+
+def test_empty_folder_passes_on_its_mode_but_no_placeholder(project: Project):
+    project.write("logs/.gitkeep")
+    (project.folder / "logs").chmod(0o777)
+    project.resolve("./logs:/logs ./missing:/missing")
+    assert [(one.volume.name, one.has_files) for one in project.files.imports] == [
+        ("shop_logs", False)
+    ]
+
+
+def test_missing_read_only_folder_is_empty_with_a_note(project: Project):
+    assert project.resolve("./conf.d:/etc/conf.d:ro") == ["/etc/conf.d/"]
+    assert "empty or missing: ./conf.d" in project.notes
+
+
+def _bind(source: str, target: str) -> api.ServiceSpec:
+    spec = api.ServiceSpec(annotations=api.Annotations(name="shop_web"))
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_BIND, source=source, target=target)
+    return spec
+
+
+def test_deployed_bind_mount_stays_at_the_old_checkout(project: Project):
+    project.cluster = ClusterData(services=[_bind("/old/data", "/data")])
+    assert project.resolve("./data:/data ./data/wal:/wal:ro") == [
+        "/data = /old/data",
+        "/wal = /old/data/wal:ro",
+    ]
+    assert "stays the node's path /old/data" in project.notes
+
+
+def test_recorded_folder_stays_until_it_is_copied(project: Project):
+    record = api.VolumeRecord(name=f"{project.folder}/data", hostname="n2")
+    project.cluster = ClusterData(folders=[record])
+    copy = f"volume create --from n2:{record.name} shop_data"
+    assert project.resolve("./data:/data") == [f"/data = {record.name}"]
+    assert copy in project.notes
+    assert copy in project.refuse("./data:/data", imports="data")
+    project.cluster = ClusterData(folders=[record], volumes=[api.Volume(name="shop_data")])
+    assert project.resolve("./data:/data") == ["/data = shop_data"]
+
+
+def test_client_on_a_node_binds_all_that_has_no_volume(project: Project):
+    project.resolve("./data:/data")
+    project.deploy_and_remove()
+    assert project.resolve("./data:/data ./new.conf:/c", keeps_binds=True) == [
+        f"/c = {project.folder}/new.conf",
+        "/data = shop_data",
+    ]
+
+
+def test_import_of_a_parent_folder_takes_all_paths_inside(project: Project):
+    project.write("data/web/a.php", "data/ssl/key", "acme.json")
+    mounts = "./data/web/a.php:/a.php ./data/ssl:/ssl ./acme.json:/acme.json"
+    wanted = [
+        "/a.php = shop_data/web/a.php",
+        "/acme.json = shop_acme.json/acme.json",
+        "/ssl = shop_data/ssl",
+    ]
+    assert project.resolve(mounts, imports="data data/ssl acme.json") == wanted
+    assert len(project.files.imports) == 2
+    first = project.stack.services
+    project.deploy_and_remove()
+    for imports in ("", "data data/ssl acme.json"):
+        assert project.resolve(mounts, imports=imports) == wanted
+        assert (project.stack.services, project.files.imports) == (first, [])
+
+
+def test_interrupted_import_stops_all_but_another_import(project: Project):
+    project.cluster = ClusterData(
+        volumes=[api.Volume(name="shop_data", labels={IMPORTING_LABEL: "true"})]
+    )
+    for options in ({}, {"keeps_binds": True}, {"imports": "data"}):
+        assert "only partly been imported" in project.refuse("./data:/data", **options)
+    project.write("data/rows")
+    assert project.resolve("./data:/data", imports="data") == ["/data = shop_data"]
+    assert len(project.files.imports) == 1
+
+
+@pytest.mark.parametrize("mounts", ["./named:/a named:/b", "./a/b:/a ./a_b:/b", "./former:/a"])
+def test_taken_volume_name_is_refused_unless_imported(project: Project, mounts: str):
+    project.cluster = ClusterData(
+        volumes=[api.Volume(name="shop_former", labels={STACK_LABEL: "shop"})]
+    )
+    error = project.refuse(mounts)
+    assert "that name is taken" in error
+    path = error.split()[1]
+    found = project.resolve(mounts, imports=path)
+    assert len({one.split()[-1] for one in found}) == len(found)
+    project.deploy_and_remove()
+    assert project.resolve(mounts) == found
+
+
+@pytest.mark.parametrize(
+    ("mount", "reason"),
+    [
+        ("./missing.conf:/c", "doesn't exist"),
+        ("./Caddyfile:/c:ro", "doesn't exist"),
+        ("../key:/c", "is outside the project"),
+        ("../nothing:/c", "is outside the project"),
+        ("./link:/c", "is outside the project"),
+        ("./leaky:/c:ro", "contains key, which is outside the project"),
+        ("./.git/config:/c:ro", "is outside the project"),
+        ("./pipes:/c:ro", "contains fifo, which is a socket, FIFO or device"),
+        ("./loop:/c:ro", "contains again, which is a broken link"),
+        ("./large.bin:/c", "must be smaller than 500KiB"),
+    ],
+)
+def test_bad_path_is_refused_with_its_line_and_a_flag(project: Project, mount: str, reason: str):
+    project.write("../key", "leaky/a", "pipes/a", "loop/a", ".git/config")
+    project.write("large.bin", content=bytes(SECRET_BYTES_END))
+    (project.folder / "link").symlink_to("../key")
+    (project.folder / "leaky/key").symlink_to("../../key")
+    (project.folder / "loop/again").symlink_to(".")
+    os.mkfifo(project.folder / "pipes/fifo")
+    path = mount.partition(":")[0]
+    error = project.refuse(mount)
+    assert error.startswith(f"c.yml:4: {path} ")
+    assert reason in error
+    assert f"--import {path}" in error
+    assert project.resolve(mount, imports=path)
+
+
+def test_checkout_is_the_project_unless_it_is_the_home(project: Project, monkeypatch):
+    project.write("../.git/HEAD", "../shared.conf")
+    assert project.resolve("../shared.conf:/c") == ["/c <- ../shared.conf"]
+    monkeypatch.setenv("HOME", str(project.folder.parent))
+    assert "outside the project" in project.refuse("../shared.conf:/c")
+
+
+def test_stack_over_the_limits_names_its_largest_folder(project: Project):
+    project.write(*(f"big/{number}" for number in range(SENT_FILES_MAX)), "small/a")
+    assert len(project.resolve("./big:/big:ro ./big/0:/zero")) == SENT_FILES_MAX + 2
+    error = project.refuse("./small:/small:ro ./big:/big:ro")
+    assert error.startswith("c.yml:4: ./big is too large")
+    assert "COPY" in error
+    project.write(*(f"small/{number}" for number in range(7)), content=bytes(490_000))
+    assert project.refuse("./small:/small:ro").startswith("c.yml:4: ./small is too large")
+
+
+def test_one_error_has_every_refused_path(project: Project):
+    project.write("data/rows", "data/inner/rows")
+    error = project.refuse("./a.conf:/a", "./data:/data ./data/inner:/inner")
+    assert [line.split()[1] for line in error.splitlines()] == ["./a.conf", "./data"]
+
+
+def test_selected_service_gets_the_volume_of_all_services(project: Project):
+    found = project.resolve("./data/web:/data", "./data:/all ./no.conf:/c", services=["web"])
+    assert found == ["/data = shop_data/web"]
