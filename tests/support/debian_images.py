@@ -1,4 +1,4 @@
-"""Stand-ins for the images `debian`, `postgres` and `etcd`, made of this machine's packages."""
+"""Stand-ins for images such as `debian` and `postgres`, made of this machine's packages."""
 
 from __future__ import annotations
 
@@ -19,15 +19,23 @@ _USERS = {
     "nobody:x:65534:65534::/:/bin/sh\n",
     "etc/group": "root:x:0:\npostgres:x:999:\nnogroup:x:65534:\n",
 }
-# Like the official image, this creates a user and a database at the first start.
+# Like the official image, this creates a user and a database at the first start, and runs scripts.
 _POSTGRES_ENTRYPOINT = """#!/bin/sh -e
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
     chown postgres "$PGDATA"
     su postgres -c "$BIN/initdb --no-sync -U $POSTGRES_USER --pwfile $POSTGRES_PASSWORD_FILE"
     echo "CREATE DATABASE $POSTGRES_USER" | su postgres -c "$BIN/postgres --single -F postgres"
+    for script in /docker-entrypoint-initdb.d/*.sql; do
+        [ ! -e "$script" ] || su postgres -c "$BIN/postgres --single -F $POSTGRES_USER <$script"
+    done
     echo "host all all all scram-sha-256" >>"$PGDATA/pg_hba.conf"
 fi
 exec su postgres -c "exec $BIN/postgres -c listen_addresses='*' -k /tmp"
+"""
+_NGINX_SETTINGS = """daemon off;
+pid /tmp/nginx.pid;
+events {}
+http { access_log /dev/stdout; include /etc/nginx/conf.d/*.conf; }
 """
 
 
@@ -68,6 +76,18 @@ def write_postgres_image(archive: Path, reference: str, *programs: str) -> None:
     # Debian's PostgreSQL uses the machine's time zones.
     files.append(Path("/usr/share/zoneinfo/UTC"))
     _write_image(archive, reference, files, {"entrypoint": _POSTGRES_ENTRYPOINT}, config)
+
+
+def write_nginx_image(archive: Path, reference: str) -> None:
+    """Write an image that reads /etc/nginx/conf.d, and has a file default.conf there."""
+    require("nginx")
+    files = {
+        "etc/nginx/nginx.conf": _NGINX_SETTINGS,
+        "etc/nginx/conf.d/default.conf": "server { listen 80; return 200 'default'; }",
+        "var/lib/nginx/empty": "",
+    }
+    config = {"Cmd": ["/usr/sbin/nginx", "-e", "stderr"], "Env": [f"PATH={_PATH}"]}
+    _write_image(archive, reference, [Path("/usr/sbin/nginx")], files, config)
 
 
 def write_etcd_image(archive: Path, reference: str) -> None:

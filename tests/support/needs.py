@@ -72,6 +72,7 @@ NEEDS = {
     "mkfs.xfs": Need("xfsprogs"),
     "mount": Need("mount"),
     "nft": Need("nftables"),
+    "nginx": Need("nginx-light", is_met=Path("/usr/sbin/nginx").exists),
     "openssl": Need("openssl"),
     "pebble": Need("pebble"),
     "podman": Need("podman"),

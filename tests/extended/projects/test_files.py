@@ -1,0 +1,271 @@
+"""A project's files travel with it, from a client with a token to nodes that can't see them."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from swarm.client.operations.convergence import wait_for_removal
+from swarm.model.limits import SENT_BYTES_MAX, SENT_FILES_MAX
+from tests.support.debian_images import write_nginx_image, write_postgres_image
+from tests.support.needs import needs
+from tests.support.networks.lab import SLOW_HEARTBEAT, STATE, Lab, start_lab
+from tests.support.volumes.transfers import (
+    check_logs,
+    find_folder,
+    find_volume,
+    limit_upload,
+    needs_copy_programs,
+)
+from tests.support.waiting import until
+
+pytestmark = [needs_copy_programs, needs("git"), pytest.mark.timeout(600)]
+
+MARKER = "marker-of-a-sent-file"
+COMPOSE = """services:
+  web:
+    image: nginx
+    deploy: {replicas: 3, update_config: {parallelism: 0, monitor: 1s}}
+    ports: ["8080:80"]
+    volumes:
+      - ./conf.d:/etc/nginx/conf.d
+      - ./site:/www:ro
+  db:
+    image: postgres
+    environment: {POSTGRES_USER: shop, POSTGRES_PASSWORD_FILE: /password}
+    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 500ms, retries: 1000}
+    volumes:
+      - ./password:/password
+      - ./initdb:/docker-entrypoint-initdb.d:ro
+      - ./data:/var/lib/postgresql/data
+"""
+FILES = {
+    "compose.yaml": COMPOSE,
+    "conf.d/site.conf": "server { listen 80; root /www; }",
+    "site/index.html": "first",
+    "site/old/page.html": "old",
+    "password": MARKER,
+    "initdb/rows.sql": "CREATE TABLE t AS SELECT 1 AS n;\n",
+    "data/.gitkeep": "",
+}
+
+
+class Checkout:
+    """A Git checkout on a laptop that knows only a token."""
+
+    def __init__(self, lab: Lab, folder: Path, token: str) -> None:
+        self.lab, self.folder = lab, folder
+        self._environment = {"SWARM_TOKEN": token, "PATH": os.environ["PATH"], "HOME": "/"}
+        self.write(FILES)
+        subprocess.run("git init -q && git add .", shell=True, cwd=folder, check=True)
+
+    def write(self, text_by_path: dict[str, str]) -> None:
+        for path, text in text_by_path.items():
+            (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / path).write_text(text)
+
+    def start(self, arguments: str) -> subprocess.Popen[str]:
+        with self.lab.outside.entered():
+            return subprocess.Popen(
+                [sys.executable, "-m", "swarm.cli", *shlex.split(arguments)],
+                cwd=self.folder,
+                env=self._environment,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+            )
+
+    def run(self, arguments: str, code: int = 0) -> str:
+        with self.start(arguments) as process:
+            output, _ = process.communicate()
+        print(f"$ swarmctl {arguments}\n{output}")
+        assert process.returncode == code, output
+        return output
+
+    def deploy(self, flags: str = "", code: int = 0) -> str:
+        return self.run(f"stack deploy --detach=false -c compose.yaml {flags} shop", code)
+
+    def remove(self) -> None:
+        service_ids = [view.service.id for view in self.lab.client.services.list()]
+        self.run("stack rm shop")
+        wait_for_removal(self.lab.client, service_ids)
+
+    def query(self, statement: str) -> str:
+        return self.run(f"exec shop_db.1 psql -h /tmp -U shop -Atc '{statement}'").strip()
+
+    def count_rows(self) -> int:
+        return int(self.query("SELECT count(*) FROM t"))
+
+    def read_pages(self, path: str) -> set[str]:
+        """Return what the replicas serve, by asking each node several times."""
+        urls = (f"http://{node.address}:8080/{path}" for node in self.lab.nodes * 3)
+        return {self.lab.outside.run(f"curl -sf {url} || echo -n missing") for url in urls}
+
+
+@pytest.fixture
+def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
+    archive = tmp_path / "image.tar"
+    with start_lab(getattr(request, "param", "oci"), managers=1, workers=2) as lab:
+        lab.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
+        write_nginx_image(archive, "nginx:latest")
+        lab.swarmctl(f"image load <{archive}")
+        write_postgres_image(archive, "postgres:latest", "psql")
+        lab.swarmctl(f"image load <{archive}")
+        yield lab
+        check_logs(lab)
+
+
+@pytest.fixture
+def token(lab: Lab, request: pytest.FixtureRequest) -> str:
+    role = getattr(request, "param", "admin")
+    rights = "--stack shop --publish 8080" if role == "deployer" else ""
+    return lab.swarmctl(f"user create ci --role {role} {rights}").split()[-1]
+
+
+@pytest.fixture
+def shop(lab: Lab, token: str, tmp_path: Path) -> Checkout:
+    return Checkout(lab, tmp_path / "shop", token)
+
+
+def list_task_ids(lab: Lab, service: str) -> set[str]:
+    return {row.id for row in lab.list_rows(service)}
+
+
+@pytest.mark.parametrize("token", ["deployer"], indirect=True)
+def test_changed_files_are_planned_sent_and_rolled_back(shop: Checkout, token, tmp_path: Path):
+    lab = shop.lab
+    output = shop.deploy()
+    assert "Storing ./data in the volume shop_data." in output
+    assert len({task.node for task in lab.wait_for_tasks("shop_web", 3)}) == 3
+    assert (shop.read_pages(""), shop.count_rows()) == ({"first"}, 1)
+    assert shop.run("exec shop_web.1 ls /etc/nginx/conf.d") == "site.conf\n"
+    assert "Read-only" in shop.run("exec shop_web.1 sh -c 'echo >/www/new'", code=1)
+
+    database = list_task_ids(lab, "shop_db")
+    shop.write({"site/index.html": "second"})
+    shutil.rmtree(shop.folder / "site/old")
+    plan = shop.run("stack deploy --plan -c compose.yaml shop", code=2)
+    assert "~ File ./site/index.html: version 1 -> version 2" in plan
+    assert "- File ./site/old/page.html" in plan
+    shop.deploy()
+    assert shop.read_pages("") | shop.read_pages("old/page.html") == {"second", "missing"}
+    assert "WARNING" not in shop.run("stack rollback --detach=false shop")
+    assert shop.read_pages("") | shop.read_pages("old/page.html") == {"first", "old"}
+    assert list_task_ids(lab, "shop_db") == database
+
+    other = Checkout(lab, tmp_path / "elsewhere", token)
+    subprocess.run(["chmod", "-R", "go=", other.folder], check=True)
+    assert "Nothing to do" in other.run("stack deploy --plan -c compose.yaml shop")
+    other.write({"password": f"{MARKER}-2"})
+    assert MARKER not in other.run("stack deploy --plan --format json -c compose.yaml shop", code=2)
+    for node in lab.nodes[1:]:
+        assert node.shell(f"grep -rlsD skip {MARKER} {STATE} || true") == ""
+    assert MARKER not in lab.nodes[0].read_log()
+
+
+def test_data_survives_backup_move_and_a_stale_laptop(shop: Checkout):
+    lab = shop.lab
+    shop.deploy()
+    home = find_volume(lab, "shop_data").hostname
+    spare, new_home = (node.name for node in lab.nodes if node.name != home)
+    shop.run(f"backup-target add --password-file password spare node:{spare}")
+    shop.run("stack backup shop")
+    shop.query("INSERT INTO t VALUES (2)")
+    shop.run(f"volume move --to {new_home} shop_data")
+    shop.write({"data/stale": "from the laptop"})
+    assert "Changes in these paths aren't sent" in shop.deploy()
+    assert shop.count_rows() == 2
+    shop.run("stack restore --as copy shop")
+    shop.remove()
+    shop.deploy()
+    assert shop.count_rows() == 2
+    assert "Keeping volume shop_data" in shop.run("compose -p shop down --volumes")
+
+    shop.run("stack deploy --detach=false -c compose.yaml copy")
+    assert shop.run("exec copy_db.1 psql -h /tmp -U shop -Atc 'SELECT count(*) FROM t'") == "1\n"
+
+
+def test_folder_of_an_older_client_stays_until_it_is_copied(shop: Checkout):
+    # A client of 0.2.0 sent the absolute path.
+    shop.write({"compose.yaml": COMPOSE.replace("./data", f"{shop.folder}/data")})
+    shop.deploy()
+    shop.query("INSERT INTO t VALUES (2)")
+    shop.write({"compose.yaml": COMPOSE})
+    shop.deploy()
+    shop.remove()
+    note = shop.deploy()
+    assert shop.count_rows() == 2
+
+    shop.run(note.partition("run `swarmctl ")[2].partition("`")[0])
+    shop.deploy()
+    assert shop.count_rows() == 2
+    assert (find_folder(shop.lab, "shop_data") / "PG_VERSION").exists()
+
+
+@pytest.mark.parametrize("token", ["deployer"], indirect=True)
+def test_killed_import_starts_nothing_and_the_next_completes(shop: Checkout):
+    lab = shop.lab
+    shop.deploy()
+    shop.query("INSERT INTO t VALUES (2)")
+    shop.remove()
+    data = shop.folder / "data"
+    subprocess.run(["cp", "-a", f"{find_folder(lab, 'shop_data')}/.", data], check=True)
+    assert "never overwritten" in shop.deploy("--import ./data", code=1)
+    shop.run("volume rm --force shop_data")
+    assert "pass --import ./data" in shop.deploy(code=1)
+
+    command = "stack deploy -c compose.yaml --import ./data shop"
+    with limit_upload(lab.outside, "8mbit"), shop.start(command) as process:
+        until(lambda: any(v.mountpoint for v in lab.client.volumes.list().volumes))
+        until(lambda: any(find_folder(lab, "shop_data").iterdir()), saying="files arrive")
+        process.kill()
+    assert "only partly been imported" in shop.deploy(code=1)
+    assert all("import" in view.service.name for view in lab.client.services.list())
+
+    shop.deploy("--import ./data")
+    assert shop.count_rows() == 2
+    assert {view.service.name for view in lab.client.services.list()} == {"shop_db", "shop_web"}
+    copied, original = find_folder(lab, "shop_data").stat(), data.stat()
+    assert (copied.st_uid, copied.st_mode) == (original.st_uid, original.st_mode) == (999, 0o40700)
+
+
+def test_largest_folder_starts_and_old_versions_go(shop: Checkout):
+    text = "services: {web: {image: nginx, volumes: ['./many:/many:ro']}}"
+    size = SENT_BYTES_MAX // SENT_FILES_MAX
+    shop.write({f"many/{n % 20}/{n}": "x" * size for n in range(SENT_FILES_MAX)})
+    shop.write({"compose.yaml": text})
+    shop.deploy()
+    assert (
+        int(shop.run("exec shop_web.1 sh -c 'cat /many/*/* | busybox wc -c'"))
+        == size * SENT_FILES_MAX
+    )
+
+    counts: list[int] = []
+    for number in range(30):
+        shutil.rmtree(shop.folder / "many")
+        shop.write({"many/same": f"{number}", f"many/new-{number}": ""})
+        shop.run("stack deploy -d -q -c compose.yaml shop")
+        shop.lab.wait_for_tasks("shop_web", 1)
+        counts.append(len(shop.lab.client.secrets.list()))
+    print(counts)
+    assert counts[-1] <= counts[-10]
+
+
+@pytest.mark.parametrize("lab", ["docker"], indirect=True)
+def test_files_and_imports_work_on_docker(shop: Checkout):
+    shop.write({"uploads/a": "imported"})
+    os.chown(shop.folder / "uploads", 7, 8)
+    shop.write({"compose.yaml": f"{COMPOSE}      - ./uploads:/up\n      - ./uploads/new:/new\n"})
+    shop.deploy("--import ./uploads")
+    assert (shop.read_pages(""), shop.count_rows()) == ({"first"}, 1)
+    assert shop.run("exec shop_web.1 ls /etc/nginx/conf.d") == "site.conf\n"
+    assert "Read-only" in shop.run("exec shop_web.1 sh -c 'echo >/www/new'", code=1)
+    script = "echo b >/new/b; cat /up/a /up/new/b; busybox stat -c %u:%g /up"
+    assert shop.run(f"exec shop_db.1 sh -c '{script}'") == "importedb\n7:8\n"
