@@ -21,6 +21,7 @@ from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
 from swarm.model.docker.access import Access
 from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.units import format_count
 from swarm.node.addresses import METRICS_PORT
 from swarm.worker.runtime.monitored import power_failure
 from swarm.worker.runtime.oci.root import unmount_below
@@ -93,7 +94,9 @@ def _start_cluster(
         record.save(cluster)
         if claim.shared:
             say(_SHARED)
-        say(f"Starting {_count(managers, MANAGER)} and {_count(workers, WORKER)} in {folder}")
+        say(
+            f"Starting {format_count(managers, MANAGER)} and {format_count(workers, WORKER)} in {folder}"
+        )
         claim.free_ports()
         for node in cluster.nodes:
             processes.start(node, cluster)
@@ -194,10 +197,6 @@ def _socket_folder(folder: Path) -> Path | None:
     if len(os.fsencode(longest)) <= _SOCKET_BYTES_MAX:
         return None
     return Path(tempfile.mkdtemp(prefix="swarm-local-"))
-
-
-def _count(number: int, role: str) -> str:
-    return f"{number} {role}{'' if number == 1 else 's'}"
 
 
 def kill(cluster: LocalCluster, names: Sequence[str], *, daemon_only: bool) -> float:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_DOWN_AFTER, AUTOSCALE_MAX, AUTOSCALE_MIN
+from swarm.model.units import format_count
 
 
 class Policy(NamedTuple):
@@ -38,7 +39,7 @@ def most_replicas(spec: api.ServiceSpec) -> int:
 def describe_autoscaling(service: api.Service) -> str:
     """Say why autoscaling has chosen the present number of replicas, or return ""."""
     count, reason = service.scaled_replicas, service.scaling_reason
-    replicas = f"{count} replica{'' if count == 1 else 's'}"
+    replicas = format_count(count, "replica")
     if service.needs_more_replicas:
         return f"It needs more than {replicas}, because {reason}. Raise {AUTOSCALE_MAX.label}."
     return f"Autoscaling chose {replicas}, because {reason}." if reason else ""

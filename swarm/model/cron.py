@@ -88,6 +88,11 @@ def next_time_ns(expression: str, zone: str, after_ns: int) -> int:
     return next(time_ns for time_ns in times_ns if time_ns > after_ns)
 
 
+def second_time_ns(expression: str, zone: str, after_ns: int) -> int:
+    """Return the time of the schedule that follows `next_time_ns`."""
+    return next_time_ns(expression, zone, next_time_ns(expression, zone, after_ns))
+
+
 def ever_matches(expression: str, zone: str) -> bool:
     """Return False if the schedule has no time, because summer time skips all of them."""
     try:

@@ -216,6 +216,11 @@ def blank_unprintable(text: str) -> str:
     return "".join(char if char.isprintable() else " " for char in text)
 
 
+def format_count(number: int, noun: str) -> str:
+    """Return a text such as "1 file" or "2 files"."""
+    return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
 def join_names(names: Sequence[str], shown: int = 5, separator: str = ", ") -> str:
     """Return a text such as "a, b, c and 4 more"."""
     more = f" and {len(names) - shown} more" if len(names) > shown else ""

@@ -26,7 +26,7 @@ from swarm.client.operations.transfer_previews import advise_on_folders
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
 from swarm.model.transfers import NODE_SCHEME, name_volumes
-from swarm.model.units import human_size, join_names, truncate_id
+from swarm.model.units import format_count, human_size, join_names, truncate_id
 from swarm.model.volumes import is_folder
 
 _COLUMNS = (
@@ -204,14 +204,14 @@ def prune(
         require_consent("\n".join(lines), "--force")
     # Another series may have ended while the user was reading.
     request.series[:] = ended
-    click.echo(f"Deleted {_count(len(calls.prune(request)), 'backup')}.")
+    click.echo(f"Deleted {format_count(len(calls.prune(request)), 'backup')}.")
     return None
 
 
 def _describe_series(backups: Sequence[api.VolumeBackup]) -> str:
     last = backups[-1]
     return (
-        f"  series {truncate_id(last.series)}: {_count(len(backups), 'backup')} of "
+        f"  series {truncate_id(last.series)}: {format_count(len(backups), 'backup')} of "
         f"{name_volumes(last.volumes)}, the newest from {format_time(last.taken_at_ns)}"
     )
 
@@ -260,7 +260,9 @@ def _tabulate_stacks(client: Client, data: Sequence[api.Coverage]) -> list[str]:
         for owner in sorted({one.stack or one.service_name for one in data}):
             own = [one for one in data if (one.stack or one.service_name) == owner]
             counts = Counter("folder" if is_folder(one.name) else "volume" for one in own)
-            amounts = [_count(counts[noun], noun) for noun in ("volume", "folder") if counts[noun]]
+            amounts = [
+                format_count(counts[noun], noun) for noun in ("volume", "folder") if counts[noun]
+            ]
             sizes = [size_by_place.get((one.name, one.node_id)) for one in own]
             total = human_size(sum(filter(None, sizes)), 3)
             if None in sizes:
@@ -280,10 +282,6 @@ def _measure(client: Client, places: set[tuple[str, str]]) -> dict[tuple[str, st
             return size_by_place
         time.sleep(_MEASURE_POLL_S)
     return {}
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
 def _to_row(target: api.BackupTarget, state: api.Coverage) -> dict[str, object]:

@@ -16,7 +16,7 @@ from swarm.compose.project_files import ClusterData, NodePath, ProjectFiles, pla
 from swarm.compose.sent_files import merge_listings
 from swarm.compose.stack import Stack
 from swarm.model.reference import is_loopback
-from swarm.model.units import human_size, join_names
+from swarm.model.units import format_count, human_size, join_names
 from swarm.model.volumes import is_folder, is_inside
 
 
@@ -52,7 +52,7 @@ def describe_files(stack: Stack, files: ProjectFiles) -> Iterator[str]:
     sent = {path: listing for path, listing in files.listing_by_path.items() if listing.files}
     if sent:
         total = merge_listings(sent.values())
-        count = f"{len(total.files)} file{'s' * (len(total.files) > 1)}"
+        count = format_count(len(total.files), "file")
         is_writable = any(stack.relative_paths[path].writer for path in sent)
         yield (
             f"Sending {join_names([*map(stack.short_path, sent)])} ({count}, "

@@ -27,7 +27,7 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.backup import expire_and_check
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import measure_volume
-from swarm.worker.volumes.restic import VOLUMES, Restic
+from swarm.worker.volumes.restic import Restic, stored_path
 
 # A backup has a file in the format of `cluster backup`, and an OCI layout.
 STATE, IMAGES = "state", "images"
@@ -95,7 +95,7 @@ async def download_part(restic: Restic, backup_id: str, part: str, work: Path) -
     (target := work / part).mkdir()
     name = f"{STATE_REPOSITORY}/{part}"
     await restic.restore(backup_id, [name], target, with_holes=False)
-    if not (path := target / VOLUMES.lstrip("/") / name).exists():
+    if not (path := target / stored_path(name).lstrip("/")).exists():
         raise StepFailed(f"Backup {backup_id[:8]} has no {part}.")
     return path
 

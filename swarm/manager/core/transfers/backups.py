@@ -15,7 +15,7 @@ from swarm.manager.core.volumes.coverage import is_current, policy_of_data
 from swarm.manager.core.volumes.groups import Group, find_lead_writer, group_of, groups_of_stack
 from swarm.manager.core.volumes.holds import find_transfers, transfers_of
 from swarm.manager.core.volumes.policy import default_target, is_excluded, policy_of, target_name_of
-from swarm.model.cron import next_time_ns
+from swarm.model.cron import next_time_ns, second_time_ns
 from swarm.model.limits import SET_PARTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import stack_of
@@ -111,8 +111,7 @@ def _may_join(view: View, group: Group, own: str, schedule: str, now_ns: int) ->
     # Parts end at different times, so the same schedule doesn't give the same due time.
     if own == schedule:
         return True
-    second_ns = next_time_ns(own, "UTC", next_time_ns(own, "UTC", now_ns))
-    is_more_frequent = second_ns < next_time_ns(schedule, "UTC", now_ns)
+    is_more_frequent = second_time_ns(own, "UTC", now_ns) < next_time_ns(schedule, "UTC", now_ns)
     statuses = _statuses_of(view, group)
     return is_more_frequent or any(_next_time_ns(one, own, now_ns) <= now_ns for one in statuses)
 

@@ -13,7 +13,7 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.groups import can_back_up, data_of_service, find_lead_writer
 from swarm.manager.core.volumes.policy import Policy, default_target, is_excluded, policy_of
-from swarm.model.cron import next_time_ns
+from swarm.model.cron import second_time_ns
 from swarm.model.settings import BACKUP, NO_BACKUP
 from swarm.model.stacks import stack_of
 from swarm.model.transfers import describe_backup
@@ -112,9 +112,7 @@ def _judge_status(
 def _is_recent(taken_at_ns: int, schedule: str, now_ns: int) -> bool:
     if now_ns < taken_at_ns + _RECENT_NS:
         return True
-    return bool(schedule) and now_ns < next_time_ns(
-        schedule, "UTC", next_time_ns(schedule, "UTC", taken_at_ns)
-    )
+    return bool(schedule) and now_ns < second_time_ns(schedule, "UTC", taken_at_ns)
 
 
 def _list_complaints(
