@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import subprocess
 import sys
@@ -194,6 +195,21 @@ def test_run_has_the_settings_of_its_service(project: Project):
     pruned = project.do("up -d --remove-orphans")
     assert [line for line in pruned.splitlines() if "Removing" in line] == ["Removing service once"]
     assert name in project.do("down -t 0")
+
+
+def test_stack_needs_no_files_on_its_nodes(project: Project):
+    for name in ("site", "data"):
+        (project.folder / name).mkdir()
+        project.replace_file(f"{name}/a", f"{name} ")
+    project.write("services: {web: {<<: *demo, volumes: [./site:/site:ro, ./data:/data]}}")
+    deploy = ("stack", "deploy", "-c", str(project.folder / "compose.yaml"), "shop")
+    assert "pass --import ./data" in project.cluster.run(*deploy).stderr
+    project.cluster.do(*deploy, "--import", "./data")
+    for name in ("site", "data"):
+        shutil.rmtree(project.folder / name)
+    until(lambda: project.cluster.running("shop_web"), saying="the service runs")
+    script = "touch /data/b && ! touch /site/b && cat /site/a /data/a"
+    assert project.do("exec -T web sh -c", script) == "site data "
 
 
 def test_names_resolve_as_in_docker_compose(project: Project):

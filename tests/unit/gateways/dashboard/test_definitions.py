@@ -5,8 +5,11 @@ import pytest
 from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations.history import find_differences
+from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import deploy_request, load_stack, read_project, read_stack
 from swarm.compose.dialect import Dialect
+from swarm.compose.file_mounts import apply_project_files
+from swarm.compose.project_files import ClusterData, place_files
 from swarm.gateways.dashboard.definitions import edit_stack, read_pasted_stack, write_definition
 from swarm.manager.core.validate import stack
 from tests.support.paths import ROOT
@@ -137,6 +140,7 @@ def compose(lines: str, top: str = "") -> str:
         (compose("env_file: [a.env, /etc/hostname]"), "./a.env, /etc/hostname"),
         (compose("build: app"), "./app"),
         (compose("volumes: ['./data:/data', '~/x:/x']"), "./data, ./~/x"),
+        (compose("volumes: ['../site:/site:ro']"), "../site"),
         (compose("extends: {file: base.yml, service: web}"), "./base.yml"),
         (compose("secrets: [key]", "secrets: {key: {file: /etc/hostname}}"), "/etc/hostname"),
     ],
@@ -219,6 +223,19 @@ def test_edit_keeps_hidden_settings_of_its_neighbours(tmp_path):
     assert task.container.privileges.seccomp_mode == "custom"
     assert cluster.edit("  db:", "  store:") == ["shop_db", "shop_web", "shop_store"]
     assert not cluster.specs()["shop_web"].depends_on
+
+
+def test_edit_keeps_the_files_that_were_sent(tmp_path):
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/index.html").touch()
+    (tmp_path / "c.yml").write_text(compose("volumes: [./site:/www:ro, ./data:/data]"))
+    first, disk = load_stack("shop", str(tmp_path / "c.yml")), LocalDisk(str(tmp_path))
+    apply_project_files(first, place_files(first, disk, ClusterData()), disk)
+    cluster = Deployed(first)
+    before = cluster.specs()["shop_web"]
+    assert cluster.edit("    image:", "    hostname: www\n    image:") == ["shop_web"]
+    (difference,) = find_differences(before, cluster.specs()["shop_web"])
+    assert difference.path == "ContainerSpec.Hostname"
 
 
 def test_edit_can_rename_a_service_and_replace_a_config(every_key):

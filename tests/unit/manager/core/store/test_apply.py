@@ -358,6 +358,8 @@ def test_oversized_request_gets_a_one_line_error() -> None:
     large = create(api.Task(id="t", service_name="x" * (TRANSACTION_BYTES_MAX + 1)))
     assert check_capacity(Store(), small) is None
     assert "at most 1.5 MiB" in (check_capacity(Store(), large) or "")
+    files = create(api.Secret(id="s", spec=api.SecretSpec(data=bytes(TRANSACTION_BYTES_MAX + 1))))
+    assert check_capacity(Store(), files) is None
 
 
 def test_digests_do_not_depend_on_the_order() -> None:

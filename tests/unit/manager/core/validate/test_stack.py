@@ -11,6 +11,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import RandomIds, Store, redacted
 from swarm.manager.core.validate import releases, service, stack, stack_versions
+from swarm.model.project_files import sent_file_name
 
 
 class Cluster:
@@ -214,6 +215,14 @@ def test_unused_secret_versions_are_pruned_by_next_version(cluster):
     assert secrets_of(cluster) == {"s_key_v2": b"2", "s_key_v4": b"4"}
     cluster.remove()
     assert not secrets_of(cluster)
+
+
+def test_deleted_files_of_a_project_are_pruned(cluster):
+    names = [sent_file_name("s", f"./site/{number}") for number in range(4)]
+    for name in names:
+        cluster.deploy(secret(name), secret("s_own"), spec("s_web", secrets=[name]))
+    cluster.deploy(spec("s_other"))
+    assert secrets_of(cluster).keys() == {"s_own", *names[-2:]}
 
 
 def test_a_secret_that_a_rollback_needs_stays(cluster):
