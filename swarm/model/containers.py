@@ -15,7 +15,14 @@ from swarm import api
 from swarm.model import base36
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.restart import should_restart
-from swarm.model.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, RUN_LABEL, short_name, stack_of
+from swarm.model.stacks import (
+    COMPOSE_LABEL,
+    CONTAINER_NAME_LABEL,
+    PROJECT_LABEL,
+    RUN_LABEL,
+    short_name,
+    stack_of,
+)
 from swarm.model.tasks import (
     container_name_of,
     has_process,
@@ -129,6 +136,21 @@ def swarm_labels(task: api.Task) -> dict[str, str]:
     }
 
 
+def _compose_labels(task: api.Task, spec: api.ServiceSpec) -> dict[str, str]:
+    """Return the labels by which tools find the containers of a Compose project.
+
+    Docker Compose itself leaves these containers alone, because they lack its `config-hash`.
+    """
+    stack = stack_of(spec.annotations.labels)
+    labels = {
+        PROJECT_LABEL: stack,
+        "com.docker.compose.service": short_name(stack, task.service_name),
+        "com.docker.compose.container-number": str(task.slot or 1),
+        "com.docker.compose.oneoff": "False",
+    }
+    return labels if stack else {}
+
+
 def has_started(task: api.Task) -> bool:
     """Return True if the task's process runs or has run."""
     status = task.status
@@ -186,6 +208,13 @@ class Container(NamedTuple):
         return container_id_of(self.service.id)
 
     @property
+    def docker_name(self) -> str:
+        """The name in Docker's API. The first replica has its Compose file's `container_name`."""
+        is_first = self.task is not None and self.task.task.slot == 1 and not self.is_standalone
+        given = self.spec.annotations.labels.get(CONTAINER_NAME_LABEL) if is_first else ""
+        return given or self.service.name
+
+    @property
     def is_standalone(self) -> bool:
         """True if `run` or `create` made this container, False for an ordinary service's task."""
         return is_container(self.spec)
@@ -193,7 +222,9 @@ class Container(NamedTuple):
     @property
     def labels(self) -> dict[str, str]:
         own = dict(self.spec.task.container.labels)
-        return own if self.is_standalone or not self.task else own | swarm_labels(self.task.task)
+        if self.is_standalone or not self.task:
+            return own
+        return _compose_labels(self.task.task, self.spec) | own | swarm_labels(self.task.task)
 
     @property
     def status(self) -> api.TaskStatus:

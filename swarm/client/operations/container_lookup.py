@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Collection
 from contextlib import suppress
 
 from swarm import api
@@ -11,8 +12,6 @@ from swarm.client.errors import AmbiguousError, NotFoundError
 from swarm.model.containers import Container, is_container, object_id_of
 from swarm.model.stacks import CONTAINER_NAME_LABEL
 from swarm.model.units import SHORT_ID_LENGTH
-
-_HEX_DIGITS = frozenset("0123456789abcdef")
 
 
 def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:
@@ -44,7 +43,7 @@ def read_container(client: Client, view: api.ServiceView) -> Container:
 
 
 def get_container(client: Client, reference: str) -> Container:
-    """Find a container by name, ID or ID prefix.
+    """Find a container by name, ID, ID prefix or `container_name`.
 
     As in Docker, a task's ID doesn't identify its container. Raise NotFoundError if nothing
     matches, or AmbiguousError if a prefix matches several containers.
@@ -62,13 +61,29 @@ def get_container(client: Client, reference: str) -> Container:
             task = client.tasks.get(wanted)
             if not is_container(task.spec):
                 return Container.of_task(task)
-    elif reference and _HEX_DIGITS.issuperset(reference):
-        found = [c for c in list_containers(client, with_tasks=True) if c.id.startswith(reference)]
-        if len(found) > 1:
-            raise AmbiguousError(f"multiple IDs found with provided prefix: {reference}")
-        if found:
-            return found[0]
+    if reference and not object_id and (found := _search_containers(client, reference)):
+        return found
     raise NotFoundError(f"No such container: {reference}")
+
+
+def _search_containers(client: Client, reference: str) -> Container | None:
+    """Return the newest container with this `container_name`, or the one with this ID prefix."""
+    containers = list_containers(client, with_tasks=True)
+    if named := [container for container in containers if container.docker_name == reference]:
+        _require_one_service(reference, {one.spec.annotations.name for one in named})
+        return named[0]
+    found = [container for container in containers if container.id.startswith(reference)]
+    if len(found) > 1:
+        raise AmbiguousError(f"multiple IDs found with provided prefix: {reference}")
+    return next(iter(found), None)
+
+
+def _require_one_service(container_name: str, service_names: Collection[str]) -> None:
+    if len(service_names) > 1:
+        raise AmbiguousError(
+            f"Several services have the container name {container_name}. Use one of "
+            f"{', '.join(sorted(service_names))}."
+        )
 
 
 def get_by_container_name(client: Client, name: str) -> api.ServiceView:
@@ -78,11 +93,7 @@ def get_by_container_name(client: Client, name: str) -> api.ServiceView:
     """
     services = client.services.list()
     found = [v for v in services if v.spec.annotations.labels.get(CONTAINER_NAME_LABEL) == name]
-    if len(found) > 1:
-        names = ", ".join(view.service.name for view in found)
-        raise AmbiguousError(
-            f"Several services have the container name {name}. Use one of {names}."
-        )
+    _require_one_service(name, [view.service.name for view in found])
     if not found:
         raise NotFoundError(f"Error: no such container: {name}")
     return found[0]

@@ -232,7 +232,11 @@ _CONTAINER = {
     "label": _label(lambda c: c.labels),
     # Docker prefixes container names with a slash, so filters like "^/web$" must match too.
     "name": Filter(
-        lambda c, text: any(_matches_name(slash + c.service.name, text) for slash in ("", "/"))
+        lambda c, text: any(
+            _matches_name(slash + name, text)
+            for name in {c.service.name, c.docker_name}
+            for slash in ("", "/")
+        )
     ),
     "network": Filter(
         lambda c, text: any(

@@ -74,7 +74,7 @@ def _task_events(
 
 def _event(container: Container, action: str, **details: str) -> api.ClusterEvent:
     image = container.spec.task.container.image.partition("@")[0]
-    attributes = container.labels | {"image": image, "name": container.service.name} | details
+    attributes = container.labels | {"image": image, "name": container.docker_name} | details
     return api.ClusterEvent(kind="container", action=action, id=container.id, attributes=attributes)
 
 

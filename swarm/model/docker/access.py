@@ -35,3 +35,8 @@ def access_of(mount: api.Mount) -> Access | None:
     if mount.type != api.MOUNT_TYPE_BIND:
         return None
     return _ACCESS_BY_MOUNT_SOURCE.get(clean_path(mount.source))
+
+
+def find_socket(spec: api.ServiceSpec) -> str:
+    """Return the node's path of the first Docker socket that a service mounts, or ""."""
+    return next((mount.source for mount in spec.task.container.mounts if access_of(mount)), "")

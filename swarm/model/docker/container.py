@@ -64,7 +64,7 @@ def container_to_json(container: Container, image: Json | None = None) -> Json:
         "Args": arguments,
         "State": _state_to_json(container),
         "Image": image.get("Id", ""),
-        "Name": f"/{container.service.name}",
+        "Name": f"/{container.docker_name}",
         "RestartCount": len(container.task.task.restarts_at_ns) if container.task else 0,
         "Platform": "linux",
         "Config": config,
@@ -87,7 +87,7 @@ def container_summary(container: Container, image_id: str, now_ns: int) -> Json:
     health = {"Status": container.health, "FailingStreak": 0}
     return {
         "Id": container.id,
-        "Names": [f"/{container.service.name}"],
+        "Names": [f"/{container.docker_name}"],
         "Image": original_image(container.spec),
         "ImageID": image_id,
         "Command": " ".join(container.command),

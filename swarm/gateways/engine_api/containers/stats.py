@@ -55,7 +55,7 @@ def _sample_to_json(
     past_ns = usage.measured_at_ns - before.measured_at_ns if before.measured_at_ns else 0
     return {
         "id": container.id,
-        "name": f"/{container.service.name}",
+        "name": f"/{container.docker_name}",
         "read": rfc3339_nano(now_ns),
         "preread": rfc3339_nano(now_ns - max(past_ns, 0)),
         "pids_stats": {"current": usage.pids},

@@ -103,6 +103,8 @@ def find_move(
     demand = nodes.demand(view, *key)
     holders = _find_holders(view, nodes, service.id)
     spread = _Spread(service.id, demand, holders)
+    # Docker's socket shows the whole cluster only on a manager.
+    needs_manager = demand.docker_socket and any(info.is_manager for info in holders)
     for depth in spread.depths:
         busiest: dict[Hashable, _Candidate] = {}
         # A paused node keeps its tasks.
@@ -115,6 +117,7 @@ def find_move(
             spread.candidate_at(depth, info)
             for info in nodes.walk(demand, service.name)
             if info.node.id in ready_ids
+            and (info.is_manager or not needs_manager)
             and has_room(info, service.id, demand)
             and is_eligible(info, demand)
             and not info.is_failing(key, now_ns)

@@ -37,6 +37,7 @@ from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import resolve
+from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
 from swarm.manager.core.validate.volume_writers import warn_of_writers
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.writers import find_stopping_writer
@@ -94,6 +95,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 _describe_scaling(service, spec or api.ServiceSpec()),
                 *_describe_conditions(view, spec, answer.waiting),
                 *warn_of_writers(view, spec or api.ServiceSpec()),
+                *warn_of_worker_socket(view, spec or api.ServiceSpec()),
             ]
             answer.note = "\n".join(filter(None, notes))
             return answer
@@ -361,6 +363,8 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, 
             return f"Its {describe_data(view, name)} is there."
     if affinity is not None and affinity.undecided:
         return f"It would not start again today, because {advice_for(view, nodes, task, ())}"
+    if demand.docker_socket and own.is_manager:
+        return f"It mounts {demand.docker_socket}, which shows the whole cluster only on a manager."
     if len(taking) == 1:
         return "No other node could run it."
     every = len(taking) == len(nodes)
@@ -369,7 +373,7 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, 
     )
     if demand.preferences:
         text += f" Tasks are spread over {', '.join(map(str, demand.preferences))}."
-    if today is None or today is own:
+    if today is None or today is own or demand.docker_socket:
         return text
     return f"{text} It would start on {hostname_of(today.node)} today. {outlook}".rstrip()
 

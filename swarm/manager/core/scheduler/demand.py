@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
-from swarm.model.docker.access import access_of
+from swarm.model.docker.access import find_socket
 from swarm.model.host_access import missing_access, needed_access
 from swarm.model.isolation import confines_nothing, find_container_need, runs_only_demo
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
@@ -146,7 +146,7 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
         needs_link=not predefined_network_of(spec.task),
         is_confined=spec.confined,
-        docker_socket=next((mount.source for mount in mounts if access_of(mount)), ""),
+        docker_socket=find_socket(spec),
         container_need=find_container_need(spec.task),
         folders=tuple(writable_sources(mounts, api.MOUNT_TYPE_BIND)),
         volumes=tuple(dict.fromkeys(mount.source for mount in mounts if is_local_volume(mount))),

@@ -114,6 +114,10 @@ class NodeInfo:
         )
 
     @property
+    def is_manager(self) -> bool:
+        return self.node.role == api.NODE_ROLE_MANAGER
+
+    @property
     def is_overcommitted(self) -> bool:
         """True if the node now reports fewer resources than its tasks have reserved."""
         return (

@@ -20,6 +20,7 @@ from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import Group, find_mount, group_of, mounted_by
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.manager.core.volumes.policy import target_name_of
+from swarm.model.docker.access import find_socket
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_backup, is_copy, is_in_place, is_running
 from swarm.model.volumes import bound_folder, is_folder, writable_sources
@@ -47,10 +48,12 @@ def choose_destination(view: View, nodes: NodeSet, transfer: api.Transfer) -> st
     names = (target_name_of(view, replica.spec) for replica in group.replicas)
     targets = filter(None, (view.get_by_name(api.BackupTarget, name) for name in names))
     target_node_ids = {target.node_id for target in targets}
+    has_socket = any(find_socket(replica.spec) for replica in group.replicas)
 
     def rank(info: NodeInfo) -> tuple[bool | int, ...]:
         siblings = sum(info.tasks_of.get(replica.service.id, 0) for replica in group.replicas)
-        return info.node.id in target_node_ids, info.is_avoided, siblings, info.total, info.number
+        drawbacks = has_socket and not info.is_manager, info.node.id in target_node_ids
+        return *drawbacks, info.is_avoided, siblings, info.total, info.number
 
     others = sorted((info for info in nodes if info.node.id != transfer.node_id), key=rank)
     # Two parts of a set may have volumes of the same name, for two replicas.

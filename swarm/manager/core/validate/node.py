@@ -1,6 +1,6 @@
 """Transactions that add, update and remove nodes."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Container, Iterator
 from itertools import islice
 
 from swarm import api
@@ -12,6 +12,7 @@ from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
 from swarm.manager.core.validate import objects, volume_choices
 from swarm.manager.core.validate.annotations import check_labels
+from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import has_backup
@@ -86,7 +87,7 @@ def update(
 
 
 def drain_warnings(view: View, node: api.Node) -> list[str]:
-    """Return a warning for each service that can't leave the drained node because of its data."""
+    """Return warnings about the data that stays on a drained node, and the sockets that leave."""
     if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         return []
     name = hostname_of(node)
@@ -109,7 +110,16 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
         "the node."
         for target in find_targets(view, node.id)
     )
-    return [*warnings.values(), *backups]
+    return [*warnings.values(), *backups, *_warn_of_sockets(view, node, warnings)]
+
+
+def _warn_of_sockets(view: View, node: api.Node, tied_ids: Container[str]) -> Iterator[str]:
+    """Yield a warning for each service that loses a manager's socket by leaving the node."""
+    tasks = view.tasks_of_node(node.id) if node.role == api.NODE_ROLE_MANAGER else ()
+    leaving = (task for task in tasks if not is_terminal(task) and task.service_id not in tied_ids)
+    for key, name in {task.service_id: task.service_name for task in leaving}.items():
+        for text in warn_of_worker_socket(view, view.current_spec(key)):
+            yield f"service {name}: {text}"
 
 
 def check_version(

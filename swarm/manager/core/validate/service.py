@@ -36,6 +36,7 @@ from swarm.manager.core.validate import (
 )
 from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.validate.backup_targets import warn_of_idle_labels
+from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
 from swarm.manager.core.volumes import anonymous
 from swarm.model import defaults
 from swarm.model.autoscaling import most_replicas, policy_of
@@ -210,6 +211,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
         *volume_writers.warn_of_writers(view, spec),
         *warn_of_idle_labels(view, spec),
         *one_machine.warn_of_host_gateway(view, spec),
+        *warn_of_worker_socket(view, spec),
     ]
 
 

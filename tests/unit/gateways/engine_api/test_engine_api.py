@@ -2,17 +2,22 @@
 
 import json
 from collections.abc import Mapping
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from swarm import api
 from swarm.client import Client
+from swarm.client.errors import AmbiguousError, NotFoundError
+from swarm.client.operations.container_lookup import get_container
 from swarm.gateways.engine_api.protocol import Request
 from swarm.gateways.engine_api.services import updated_spec
 from swarm.gateways.engine_api.tasks import task_for_clients
 from swarm.manager.core.validate import service_spec
 from swarm.model.containers import container_id_of
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.docker.container import container_summary
+from swarm.model.stacks import CONTAINER_NAME_LABEL, STACK_LABEL
 
 
 @pytest.mark.parametrize(
@@ -41,6 +46,34 @@ def test_a_task_names_the_container_that_clients_find() -> None:
     task = api.Task(id="task1", status=api.TaskStatus(container=container))
     shown = task_for_clients(api.TaskView(task=task))
     assert shown["Status"]["ContainerStatus"]["ContainerID"] == container_id_of("task1")
+
+
+def _client_with(*replicas: tuple[str, int]) -> Any:
+    """Return a client that lists a running task of `db` for each stack and slot, oldest first."""
+    views: list[api.TaskView] = []
+    for number, (stack, slot) in enumerate(replicas):
+        task = api.Task(id=f"task{number}", service_name=f"{stack}_db", slot=slot)
+        task.status.state, task.meta.created_at_ns = api.TASK_STATE_RUNNING, number
+        labels = {STACK_LABEL: stack, CONTAINER_NAME_LABEL: "my-db"}
+        annotations = api.Annotations(name=task.service_name, labels=labels)
+        views.append(api.TaskView(task=task, spec=api.ServiceSpec(annotations=annotations)))
+    client = Mock()
+    client.services.get.side_effect = NotFoundError("no such service")
+    client.services.list.return_value, client.tasks.list.return_value = [], views
+    return client
+
+
+def test_container_of_a_stack_is_known_as_under_compose() -> None:
+    found = get_container(_client_with(("shop", 1), ("shop", 1), ("shop", 2)), "my-db")
+    shown = container_summary(found, "", 0)
+    assert (shown["Id"], shown["Names"]) == (container_id_of("task1"), ["/my-db"])
+    assert shown["Labels"]["com.docker.compose.project"] == "shop"
+    assert shown["Labels"]["com.docker.compose.service"] == "db"
+
+
+def test_container_name_of_two_stacks_is_ambiguous() -> None:
+    with pytest.raises(AmbiguousError, match="blog_db, shop_db"):
+        get_container(_client_with(("shop", 1), ("blog", 1)), "my-db")
 
 
 def _asked(query: Mapping[str, str]) -> Request:
