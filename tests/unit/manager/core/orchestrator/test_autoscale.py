@@ -1,5 +1,6 @@
 """The number of replicas follows the CPU time that the tasks use."""
 
+import math
 from collections import Counter
 
 import pytest
@@ -33,6 +34,10 @@ class Loaded(SmallCluster):
     def __init__(self, spec: api.ServiceSpec | None = None) -> None:
         self.unheard: set[int] = set()
         self.events: list[api.ClusterEvent] = []
+        # A task fails once it has run for this many seconds, and ends with this health status.
+        self.lifetime_s, self.last_health = math.inf, ""
+        # Each task uses one more CPU in its first seconds.
+        self.start_s = 0
         self._used_ns = Counter[str]()
         super().__init__()
         self.add_node("a")
@@ -51,7 +56,7 @@ class Loaded(SmallCluster):
                     measured_at_ns=self.now_ns,
                     cpu_total_ns=self._used_ns[task.id],
                 )
-                for task in self.running(self.key)
+                for task in output.to_measure[self.key]
                 if task.slot not in self.unheard
             ]
             self.reconciler.autoscaler.record_usages(output.to_measure, usages)
@@ -62,7 +67,11 @@ class Loaded(SmallCluster):
         counts = [self.count]
         for _ in range(seconds):
             for task in (tasks := self.running(self.key)):
-                self._used_ns[task.id] += int(cpus * SECOND / len(tasks))
+                age_s = (self.now_ns - task.running_at_ns) / SECOND
+                is_starting = age_s < self.start_s
+                self._used_ns[task.id] += int((cpus / len(tasks) + is_starting) * SECOND)
+                if age_s >= self.lifetime_s:
+                    self.report(task, api.TASK_STATE_FAILED, health=self.last_health)
             self.pass_time(1)
             counts += [self.count] * (self.count != counts[-1])
         return counts
@@ -119,6 +128,42 @@ def test_small_difference_and_short_peak_change_nothing(busy: Loaded) -> None:
 def test_load_of_a_starting_task_is_ignored() -> None:
     cluster = Loaded()
     assert cluster.serve(2, 15) + cluster.serve(0.1, 90) == [1, 1]
+
+
+@pytest.mark.parametrize(("lifetime_s", "health"), [(11, ""), (20, ""), (40, ""), (7, "unhealthy")])
+def test_service_grows_if_its_replicas_die_from_the_load(lifetime_s: int, health: str) -> None:
+    cluster = Loaded(spec_of(max="2"))
+    cluster.lifetime_s, cluster.last_health = lifetime_s, health
+    assert cluster.serve(1, 100) == [1, 2]
+    assert cluster.row.needs_more_replicas
+
+
+def test_service_settles_once_its_replicas_survive() -> None:
+    cluster = Loaded()
+    cluster.lifetime_s = 20
+    assert cluster.serve(0.7, 120)[-1] >= 4
+    cluster.lifetime_s = math.inf
+    assert cluster.serve(0.7, 200)[-1] == 4
+
+
+@pytest.mark.parametrize(("start_s", "lifetime_s"), [(8, 8), (10, 20)])
+def test_service_that_crashes_without_load_keeps_its_size(start_s: int, lifetime_s: int) -> None:
+    cluster = Loaded()
+    cluster.start_s, cluster.lifetime_s = start_s, lifetime_s
+    assert cluster.serve(0, 200) == [1]
+
+
+def test_dying_replicas_remove_no_task(busy: Loaded) -> None:
+    busy.lifetime_s = 20
+    assert busy.serve(0.1, 200) == [4]
+
+
+def test_failing_update_adds_no_task() -> None:
+    cluster, spec = Loaded(), spec_of(image="nginx:2")
+    spec.update.monitor_ns = 30 * SECOND
+    cluster.deploy(spec)
+    cluster.start_s = cluster.lifetime_s = 20
+    assert cluster.serve(0, 150) == [1]
 
 
 def test_silence_and_new_leader_remove_no_task(busy: Loaded) -> None:
