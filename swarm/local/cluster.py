@@ -94,9 +94,8 @@ def _start_cluster(
         record.save(cluster)
         if claim.shared:
             say(_SHARED)
-        say(
-            f"Starting {format_count(managers, MANAGER)} and {format_count(workers, WORKER)} in {folder}"
-        )
+        counts = f"{format_count(managers, MANAGER)} and {format_count(workers, WORKER)}"
+        say(f"Starting {counts} in {folder}")
         claim.free_ports()
         for node in cluster.nodes:
             processes.start(node, cluster)

@@ -260,9 +260,7 @@ def _tabulate_stacks(client: Client, data: Sequence[api.Coverage]) -> list[str]:
         for owner in sorted({one.stack or one.service_name for one in data}):
             own = [one for one in data if (one.stack or one.service_name) == owner]
             counts = Counter("folder" if is_folder(one.name) else "volume" for one in own)
-            amounts = [
-                format_count(counts[noun], noun) for noun in ("volume", "folder") if counts[noun]
-            ]
+            amounts = [format_count(counts[noun], noun) for noun in sorted(counts, reverse=True)]
             sizes = [size_by_place.get((one.name, one.node_id)) for one in own]
             total = human_size(sum(filter(None, sizes)), 3)
             if None in sizes:
