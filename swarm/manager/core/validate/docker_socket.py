@@ -39,7 +39,8 @@ def _advise_on_placement(view: View, service: api.Service, spec: api.ServiceSpec
         managers.remove_task(task)
     placed = [task for task in tasks if task.node_id and task.revision == service.task_revision]
     has_stray = any(managers.get(task.node_id) is None for task in placed)
-    if placed and not has_stray and not any(_is_drained(view, task.node_id) for task in placed):
+    is_complete = len(placed) >= max(1, spec.replicated.replicas)
+    if is_complete and not has_stray and not any(_is_drained(view, t.node_id) for t in placed):
         return ""
     first = api.Task(
         service_id=service.id, service_name=service.name, revision=service.revision, slot=1

@@ -96,10 +96,12 @@ def test_data_on_a_worker_wins(cluster) -> None:
 
 
 def test_replicas_beyond_the_managers_get_a_warning(cluster) -> None:
-    spec = spec_of(SOCKET, replicas=2)
+    spec = spec_of(SOCKET)
     spec.task.placement.max_replicas_per_node = 1
-    assert "can take only 1 of the replicas" in deploy(cluster, spec)[0]
-    assert "c" in cluster.spread("tool")
+    assert not deploy(cluster, spec)
+    cluster.slow = True
+    cluster.scale("tool", 2)
+    assert "can take only 1 of the replicas" in note_on(cluster)
 
 
 def test_drain_warns_and_the_task_returns_only_on_request(cluster) -> None:
