@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import posixpath
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from pathlib import PurePosixPath
 from typing import NamedTuple, Protocol
 
+from swarm.model.project_files import move_path
 from swarm.model.volumes import is_inside
 
 # Git can't store an empty folder, so people put one of these files into it.
@@ -64,6 +66,31 @@ def has_files(disk: Disk, path: str) -> bool:
         return any(_walk_files(disk, disk.read_status(path).real_path))
     except PermissionError:  # A database keeps other users out of its folder.
         return True
+
+
+def expects_files(disk: Disk, folder: str, skipped: Collection[str]) -> bool:
+    """Return True if a .gitignore above a folder names a missing file in it, outside `skipped`.
+
+    Projects list the settings there that their programs generate. A pattern counts as missing.
+    """
+    real_path = disk.read_status(folder).real_path
+    named = (
+        posixpath.normpath(posixpath.join(parent, rule.removeprefix("/")))
+        for parent in map(str, PurePosixPath(real_path).parents)
+        if is_inside(parent, disk.root)
+        for rule in _read_ignore_rules(disk, parent)
+    )
+    inside = (move_path(path, real_path, folder) for path in named if is_inside(path, real_path))
+    return any(
+        not (disk.read_status(path).mode or any(is_inside(path, other) for other in skipped))
+        for path in inside
+    )
+
+
+def _read_ignore_rules(disk: Disk, folder: str) -> list[str]:
+    status = disk.read_status(posixpath.join(folder, ".gitignore"))
+    text = disk.read_file(status.real_path).decode(errors="replace") if status.is_file else ""
+    return [rule for line in text.splitlines() if (rule := line.strip()).isprintable()]
 
 
 def _walk_files(disk: Disk, real_path: str) -> Iterator[str]:

@@ -15,7 +15,7 @@ from swarm.compose.errors import ComposeError, Place
 from swarm.compose.forms import to_canonical
 from swarm.compose.interpolation import Interpolator
 from swarm.compose.merging import SERVICE_PATH, merge, strip_tags, without_repeats
-from swarm.compose.mounts import find_relative_paths
+from swarm.compose.mounts import find_own_paths, find_relative_paths
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
@@ -310,6 +310,8 @@ class Loader:
             dialect=self._dialect,
             contents=contents,
             relative_paths=find_relative_paths(every),
+            own_paths=find_own_paths(every, (self._home, folder)),
+            home=self._home,
             notes=(*unset, *unused, *chosen.notes),
             unselected=chosen.unselected if self._dialect is Dialect.COMPOSE else (),
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from swarm import api
 from swarm.compose import tree
@@ -16,7 +16,7 @@ from swarm.model.container_values import check_subpath
 from swarm.model.docker import enum_names
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
-from swarm.model.volumes import apply_tmpfs_option, is_named_volume
+from swarm.model.volumes import apply_tmpfs_option, is_inside, is_named_volume
 
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
 # Docker has these mount types, but our runtimes don't. Without the mount, a task's data is lost.
@@ -75,15 +75,29 @@ def apply_volumes_from(
 
 
 def find_relative_paths(services: Mapping[str, tree.Mapping]) -> dict[str, RelativePath]:
-    """Map the absolute form of each relative path that the services mount to its first use.
+    """Map the absolute form of each relative path that the services mount to its first use."""
+    return _find_paths(services, lambda source: source.is_relative)
 
-    A use that may write comes before all others.
-    """
+
+def find_own_paths(
+    services: Mapping[str, tree.Mapping], folders: Collection[str]
+) -> dict[str, RelativePath]:
+    """Map each absolute path in these folders that the services mount to its first use."""
+    tops = [folder for folder in folders if folder.strip("/")]
+    return _find_paths(
+        services, lambda one: not one.is_relative and any(is_inside(one.text, top) for top in tops)
+    )
+
+
+def _find_paths(
+    services: Mapping[str, tree.Mapping], is_wanted: Callable[[Scalar], bool]
+) -> dict[str, RelativePath]:
+    """Map the wanted sources to their first uses. A use that may write comes before all others."""
     found: dict[str, RelativePath] = {}
     for name, service in services.items():
         for volume in Fields(service, f"services.{name}").section_list("volumes"):
             source = volume.node.get("source")
-            if isinstance(source, Scalar) and source.is_relative:
+            if isinstance(source, Scalar) and is_wanted(source):
                 use = RelativePath(source.place, "" if volume.boolean("read_only") else name)
                 if use.writer and not found.get(source.text, use).writer:
                     del found[source.text]

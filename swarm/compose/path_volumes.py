@@ -56,6 +56,11 @@ class PathVolumes:
     def paths(self) -> list[str]:
         return list(self._name_by_path)
 
+    @property
+    def imported_paths(self) -> list[str]:
+        by_path = self._name_by_path.items()
+        return [path for path, name in by_path if IMPORTED_LABEL in self._labels_by_name[name]]
+
     def find(self, path: str) -> PathVolume | None:
         """Return the path's volume if it exists. Raise ValueError if the file declares it too.
 
@@ -99,7 +104,7 @@ class PathVolumes:
             )
 
     def name_after(self, path: str) -> str:
-        words = _NOT_IN_A_NAME.sub("_", path.lstrip("./"))[-_PATH_LENGTH_MAX:]
+        words = _NOT_IN_A_NAME.sub("_", re.sub("^~", "home", path).lstrip("./"))[-_PATH_LENGTH_MAX:]
         return f"{self._stack}_{words or 'project' + '-parent' * path.count('..')}"
 
 

@@ -85,5 +85,8 @@ class Project:
     notes: tuple[Note, ...] = ()
     # The keys are absolute. The services that were left out count too.
     relative_paths: dict[str, RelativePath] = field(default_factory=dict[str, RelativePath])
+    # The same for the paths that are written as absolute ones, and lie in `home` or in `folder`.
+    own_paths: dict[str, RelativePath] = field(default_factory=dict[str, RelativePath])
+    home: str = ""
     # The services that were left out, but are no orphans. `stack deploy --prune` spares none.
     unselected: tuple[str, ...] = ()

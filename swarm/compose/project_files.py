@@ -16,7 +16,7 @@ from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from swarm import api
-from swarm.compose.disk import PLACEHOLDERS, Disk, has_files, is_in_project
+from swarm.compose.disk import PLACEHOLDERS, Disk, expects_files, has_files, is_in_project
 from swarm.compose.errors import ComposeError, PathsError, Place
 from swarm.compose.path_volumes import PathVolume, PathVolumes
 from swarm.compose.project import Note
@@ -123,10 +123,10 @@ class _Rule:
 
     def apply(self) -> ProjectFiles:
         # Unselected services count too, so that `compose up db` decides as `compose up` does.
-        stored = (posixpath.join(self._stack.folder, path) for path in self._volumes.paths)
+        stored = map(self._stack.full_path, self._volumes.paths)
         named = [
             path
-            for path in {*self._stack.relative_paths, *self._imports, *map(clean_path, stored)}
+            for path in {*self._stack.relative_paths, *self._imports, *stored}
             if any(is_inside(path, one) or is_inside(one, path) for one in self._mounted)
         ]
         above = (str(parent) for path in named for parent in PurePosixPath(path).parents)
@@ -137,6 +137,7 @@ class _Rule:
         for path in self._mounted:
             with self._catch_refusal(path):
                 self._files.source_by_path[path] = self._find_source(path)
+        self._refuse_generated()
         for path in find_excess(self._files.listing_by_path):
             self._refuse(path, f"{_TOO_LARGE} {self._offer_import(path)}")
         if self._errors:
@@ -255,6 +256,17 @@ class _Rule:
             return list_files(self._disk, path, self._roots)
         except ValueError as error:
             raise ValueError(f"{error} {self._offer_import(path)}") from None
+
+    def _refuse_generated(self) -> None:
+        """Refuse the writable folders in which the project expects files to be created."""
+        writable = filter(self._find_writer, self._files.listing_by_path)
+        folders = [path for path in writable if expects_files(self._disk, path, self._roots)]
+        for path in self._stack.find_tops(folders):
+            self._refuse(
+                path,
+                "may be written to, because .gitignore expects new files in it. To send it "
+                f"anyway, add :ro. {self._offer_import(path)}",
+            )
 
     def _find_enclosing(self, path: str) -> str:
         """Return the innermost root at or above the path, or ""."""

@@ -260,7 +260,9 @@ def _apply_dependencies(
         condition = one.one_of("condition", CONDITIONS)
         one.pop_node("required")  # check_references has already handled optional dependencies.
         if one.boolean("restart"):
-            notes.append(one.note("restart", "is ignored in depends_on. Restart both services."))
+            notes.append(
+                one.note("restart", "is ignored in depends_on. Restart such services yourself.")
+            )
         spec.depends_on.append(
             api.ServiceDependency(
                 service_name=names.scoped(name),

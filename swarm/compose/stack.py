@@ -22,9 +22,13 @@ from swarm.compose.service_spec import image_of, service_spec
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
+from swarm.model.project_files import move_path
 from swarm.model.stacks import short_name
+from swarm.model.volumes import is_inside
 
 _COMPLETED = "service_completed_successfully"
+# Nobody wants to type more flags than this for the paths in one folder.
+_TOPS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +79,8 @@ class Stack:
     # bind mounts for them, until `apply_project_files` replaces these.
     folder: str
     relative_paths: dict[str, RelativePath]
+    own_paths: dict[str, RelativePath]
+    home: str
 
     @property
     def names(self) -> list[str]:
@@ -90,8 +96,26 @@ class Stack:
 
     def short_path(self, path: str) -> str:
         """Return an absolute path as the project's Compose file would write it, like "./data"."""
+        is_own = any(is_inside(path, one) or is_inside(one, path) for one in self.own_paths)
+        is_apart = not (is_inside(path, self.folder) or is_inside(self.folder, path))
+        if is_own and is_apart and is_inside(path, self.home):
+            return move_path(path, self.home, "~")
         relative = posixpath.relpath(path, self.folder)
         return relative if relative.partition("/")[0] in (".", "..") else f"./{relative}"
+
+    def full_path(self, short: str) -> str:
+        """Return the absolute path for a result of `short_path`."""
+        if is_inside(short, "~"):
+            return move_path(short, "~", self.home)
+        return posixpath.normpath(posixpath.join(self.folder, short))
+
+    def find_tops(self, paths: Collection[str]) -> list[str]:
+        """Return few paths that contain all of these, and neither the project nor the home."""
+        tops = sorted({p for p in paths if not any(p != q and is_inside(p, q) for q in paths)})
+        if len(tops) <= _TOPS_MAX:
+            return tops
+        common = posixpath.commonpath(tops)
+        return tops if is_inside(self.folder, common) or is_inside(self.home, common) else [common]
 
     def only(self, names: Collection[str]) -> Stack:
         """Return a copy with only the named services, and no dependencies on other services."""
@@ -155,7 +179,9 @@ def stack_of(project: Project, name: str) -> Stack:
         workflows,
         project.unselected,
         project.folder,
-        project.relative_paths,
+        dict(project.relative_paths),
+        project.own_paths,
+        project.home,
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.services import services_of
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
+from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
 from swarm.compose.project_files import ClusterData, NodePath, ProjectFiles, place_files
 from swarm.compose.sent_files import merge_listings
 from swarm.compose.stack import Stack
@@ -29,7 +31,7 @@ def resolve_files(
     result's imports to `fill_volumes` before you send the stack. Raise SwarmError for a bad path.
     """
     paths = [_find_imported(stack, path) for path in imports]
-    if not stack.list_relative_mounts():
+    if not (stack.list_relative_mounts() or stack.own_paths):
         return ProjectFiles()
     disk = LocalDisk(stack.folder)
     cluster = ClusterData(
@@ -37,7 +39,10 @@ def resolve_files(
         client.volumes.list().volumes,
         list(_list_folders(client)),
     )
+    adopt_imported_paths(stack, cluster, paths)
     try:
+        if (errors := [*refuse_own_paths(stack, disk, cluster)]) and not _is_on_node(client):
+            raise PathsError(errors)
         files = place_files(stack, disk, cluster, paths, keeps_binds=keeps_binds)
         apply_project_files(stack, files, disk)
     except PathsError as error:
@@ -78,13 +83,23 @@ def warn_of_binds(client: Client, stack: Stack, files: ProjectFiles) -> list[str
     return [warning]
 
 
+def _is_on_node(client: Client) -> bool:
+    if all(endpoint.is_unix for endpoint in client.endpoints):
+        return True
+    nodes = (view.node for view in client.nodes.list())
+    return any(
+        is_loopback(node.status.address) or node.description.hostname == socket.gethostname()
+        for node in nodes
+    )
+
+
 def _find_imported(stack: Stack, written: str) -> str:
     """Return the absolute path for a value of `--import`, as the file or a shell writes it."""
-    for folder in (stack.folder, Path.cwd()):
-        path = os.path.normpath(Path(folder, written))
-        if written and any(is_inside(mounted, path) for mounted in stack.relative_paths):
+    importable = {*stack.relative_paths, *stack.own_paths}
+    for path in (stack.full_path(written), os.path.normpath(Path.cwd() / written)):
+        if written and any(is_inside(mounted, path) for mounted in importable):
             return path
-    known = join_names(sorted(map(stack.short_path, stack.relative_paths)))
+    known = join_names(sorted(map(stack.short_path, importable)))
     hint = f"Choose one of {known}." if known else "The file has no relative paths."
     raise SwarmError(f"Can't import {written}, because no service mounts it. {hint}")
 

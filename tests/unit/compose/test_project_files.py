@@ -11,6 +11,7 @@ from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import load_stack
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
+from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
 from swarm.compose.project import format_notes
 from swarm.compose.project_files import ClusterData, ProjectFiles, place_files
 from swarm.compose.stack import Stack
@@ -50,6 +51,7 @@ class Project:
         self.stack = load_stack("shop", str(self.folder / "c.yml"), services=services)
         disk = LocalDisk(str(self.folder))
         paths = [os.path.normpath(self.folder / path) for path in imports.split()]
+        adopt_imported_paths(self.stack, self.cluster, paths)
         self.files = place_files(self.stack, disk, self.cluster, paths, **options)
         apply_project_files(self.stack, self.files, disk)
         spec = self.stack.services[self.stack.names.index("shop_web")]
@@ -124,6 +126,48 @@ def test_writable_folder_is_sent_only_if_git_tracks_a_file(project: Project):
         "c.yml:7: ./data has files, and db may write to it. To send them, add :ro. "
         "To copy it into a volume once, pass --import ./data."
     )
+
+
+@needs("git")
+def test_folder_with_generated_files_is_refused(project: Project):
+    project.track("conf/a.template", "conf/key", *(f"etc/{name}/a" for name in "abcd"))
+    project.write(".gitignore", content=b"*.log\n/conf/key\nconf/data/*\n")
+    assert "/conf/key <- ./conf/key" in project.resolve("./conf:/conf", "./conf/data:/data")
+    project.write(".gitignore", content=b"/conf/a\netc/a/*\netc/b/b\netc/c/c\netc/d/d\n")
+    assert "/conf/key <- ./conf/key" in project.resolve("./conf:/conf:ro")
+    assert project.refuse("./conf:/conf").endswith("pass --import ./conf.")
+    many = " ".join(f"./etc/{name}:/{name}" for name in "abcd")
+    assert project.refuse(many).startswith("c.yml:4: ./etc may be written to")
+    assert "/a = shop_etc/a" in project.resolve(many, imports="./etc")
+
+
+def test_path_in_the_home_is_refused_until_it_is_imported(project: Project, monkeypatch):
+    home = project.folder.parent / "home"
+    monkeypatch.setenv("HOME", str(home))
+    project.write("../home/photos/a.jpg")
+
+    def refuse() -> str:
+        disk = LocalDisk(str(project.folder))
+        return "".join(map(str, refuse_own_paths(project.stack, disk, project.cluster)))
+
+    assert project.resolve("~/photos:/p", "~/missing:/m /etc:/e") == [f"/p = {home}/photos"]
+    assert "pass --import ~/photos. " in refuse()
+    assert project.resolve("~/photos:/p", imports="../home/photos") == ["/p = shop_home_photos"]
+    assert refuse() == ""
+    project.deploy_and_remove()
+    assert project.resolve("~/photos/2020:/p") == ["/p = shop_home_photos/2020"]
+
+
+def test_absolute_path_that_the_cluster_knows_is_accepted(project: Project):
+    project.write("data/rows")
+    disk, path = LocalDisk(str(project.folder)), f"{project.folder}/data"
+    assert project.resolve(f"{path}:/d") == [f"/d = {path}"]
+    stack = project.stack
+    assert [*refuse_own_paths(stack, disk, ClusterData())]
+    assert not [*refuse_own_paths(stack, disk, ClusterData(services=stack.services))]
+    assert not [*refuse_own_paths(stack, disk, ClusterData(folders=[api.VolumeRecord(name=path)]))]
+    stack.services[0].task.placement.constraints.append("node.hostname==n1")
+    assert not [*refuse_own_paths(stack, disk, ClusterData())]
 
 
 def test_other_mounts_cover_the_files_of_a_sent_folder(project: Project):

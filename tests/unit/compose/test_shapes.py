@@ -366,5 +366,5 @@ def test_ignored_settings_get_a_note(files):
     assert [str(note) for note in stack.notes] == [
         "compose.yml:4: command is empty, so the image's own is used.",
         "compose.yml:5: entrypoint is empty, so the image's own is used.",
-        "compose.yml:8: restart is ignored in depends_on. Restart both services.",
+        "compose.yml:8: restart is ignored in depends_on. Restart such services yourself.",
     ]
