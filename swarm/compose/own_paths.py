@@ -6,6 +6,7 @@ They mean a node's paths. But a file that was written for one machine means the 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from pathlib import PurePosixPath
 
 from swarm import api
 from swarm.compose.disk import Disk
@@ -16,15 +17,14 @@ from swarm.compose.stack import Stack
 from swarm.model.modes import is_per_node
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.units import join_names
-from swarm.model.volumes import is_inside
 
 
 def adopt_imported_paths(stack: Stack, cluster: ClusterData, imports: Collection[str]) -> None:
     """Treat the own paths like relative ones if they are imported now, or were earlier."""
     stored = PathVolumes(stack, cluster.services, cluster.volumes)
-    tops = [*imports, *map(stack.full_path, stored.imported_paths)]
     for path, use in stack.own_paths.items():
-        if any(is_inside(path, top) for top in tops):
+        tops = (path, *map(str, PurePosixPath(path).parents))
+        if any(top in imports or stored.is_imported(stack.short_path(top)) for top in tops):
             stack.relative_paths.setdefault(path, use)
 
 

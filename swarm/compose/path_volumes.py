@@ -56,10 +56,10 @@ class PathVolumes:
     def paths(self) -> list[str]:
         return list(self._name_by_path)
 
-    @property
-    def imported_paths(self) -> list[str]:
-        by_path = self._name_by_path.items()
-        return [path for path, name in by_path if IMPORTED_LABEL in self._labels_by_name[name]]
+    def is_imported(self, path: str) -> bool:
+        """Return True if the path has an imported volume. In the home, its name is enough."""
+        labels = self._labels_by_name.get(self._name_by_path.get(path, self.name_after(path)))
+        return labels is not None and (IMPORTED_LABEL in labels or path.startswith("~/"))
 
     def find(self, path: str) -> PathVolume | None:
         """Return the path's volume if it exists. Raise ValueError if the file declares it too.

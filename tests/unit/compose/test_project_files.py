@@ -156,6 +156,8 @@ def test_path_in_the_home_is_refused_until_it_is_imported(project: Project, monk
     assert refuse() == ""
     project.deploy_and_remove()
     assert project.resolve("~/photos/2020:/p") == ["/p = shop_home_photos/2020"]
+    project.cluster = ClusterData(volumes=[api.Volume(name="shop_home_photos")])
+    assert project.resolve("~/photos:/p") == ["/p = shop_home_photos"]
 
 
 def test_absolute_path_that_the_cluster_knows_is_accepted(project: Project):
