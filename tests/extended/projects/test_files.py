@@ -195,7 +195,7 @@ def test_data_survives_backup_move_and_a_stale_laptop(shop: Checkout):
 def test_folder_of_an_older_client_stays_until_it_is_copied(shop: Checkout):
     # A client of 0.2.0 sent the absolute path.
     shop.write({"compose.yaml": COMPOSE.replace("./data", f"{shop.folder}/data")})
-    shop.deploy()
+    shop.lab.swarmctl(f"stack deploy --detach=false -c {shop.folder}/compose.yaml shop")
     shop.query("INSERT INTO t VALUES (2)")
     shop.write({"compose.yaml": COMPOSE})
     shop.deploy()
