@@ -17,6 +17,13 @@ _NOT_ON_DISK = re.compile(
     r"|gcsfuse|goofys|geesefs|lxcfs)"
     r"|proc|sysfs|dev(tmpfs|pts)|cgroup2?|debugfs|tracefs|bpf|mqueue|hugetlbfs"
 )
+# Monitors, log collectors and file managers mount these paths, which are no program's own data.
+_SYSTEM_PATH = re.compile(
+    r"/(bin|boot|etc|home|lib(64)?|media|mnt|opt|root|srv|tmp|usr|var(/lib|/log|/tmp)?)?"
+    r"|/var/lib/docker(/containers|/volumes)?|/var/log/journal|/etc/ssl/certs"
+    r"|/etc/(localtime|timezone|machine-id|os-release|hostname|hosts|resolv\.conf|passwd|group)"
+    r"|(/dev|/proc|/sys|(/var)?/run|(/usr)?/lib/modules|/usr/share/zoneinfo)(/.*)?"
+)
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 # A prefix of an anonymous volume's name must have at least this many characters.
@@ -82,6 +89,11 @@ def is_folder(name: str) -> bool:
     return name.startswith("/")
 
 
+def is_system_path(path: str) -> bool:
+    """Return True if a normalized path belongs to the operating system of every node."""
+    return bool(_SYSTEM_PATH.fullmatch(path))
+
+
 def short_volume_name(name: str) -> str:
     """Shorten the name to 12 characters if the volume is anonymous."""
     return name[:12] if is_anonymous_name(name) else name
@@ -96,6 +108,13 @@ def writable_sources(mounts: Iterable[api.Mount], kind: api.MountType.ValueType)
     """Return the volume names or normalized paths of the writable mounts of one type."""
     sources = (mount.source for mount in mounts if mount.type == kind and not mount.read_only)
     return list(dict.fromkeys(posixpath.normpath(source) for source in sources if source))
+
+
+def creatable_sources(mounts: Iterable[api.Mount]) -> list[str]:
+    """Return the normalized paths that become empty folders if missing, except the system's."""
+    binds = (mount for mount in mounts if mount.type == api.MOUNT_TYPE_BIND)
+    paths = (posixpath.normpath(mount.source) for mount in binds if mount.bind_create_source)
+    return [path for path in dict.fromkeys(paths) if not is_system_path(path)]
 
 
 def binds_folder(options: Mapping[str, str]) -> bool:

@@ -19,7 +19,7 @@ from typing import Any
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.background import cancel_and_wait
-from swarm.model.volumes import writable_sources
+from swarm.model.volumes import creatable_sources, writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.attach import attach, execute
 from swarm.worker.core import effects, events
@@ -32,7 +32,12 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.node import NodeNetwork
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.network.router import Router
-from swarm.worker.runtime.mounts import check_required, local_folders, writable_volumes
+from swarm.worker.runtime.mounts import (
+    check_bind_sources,
+    check_required,
+    local_folders,
+    writable_volumes,
+)
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.session import ManagerStreams, OpenChannel
 from swarm.worker.vitals import Vitals
@@ -288,6 +293,8 @@ class Agent:
         try:
             if run.required_volumes:
                 check_required(run, await self._runtime.volumes.on_disk(run.required_volumes))
+            has_paths = creatable_sources(run.container.mounts)
+            found = await asyncio.to_thread(check_bind_sources, run) if has_paths else ()
             folders = writable_sources(run.container.mounts, api.MOUNT_TYPE_BIND)
             if self._images is not None:
                 run = await self._images.provide_image(run)
@@ -306,7 +313,7 @@ class Agent:
             cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
             self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
-            self.deliver(events.Prepared(run.task_id, volumes, data, targets))
+            self.deliver(events.Prepared(run.task_id, volumes, data, targets, found))
 
     async def _repair_image(self, run: TaskRun, error: RuntimeRefused) -> bool:
         """Evict the task's image if it is damaged, and return True if a retry may succeed."""

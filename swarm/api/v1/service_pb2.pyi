@@ -1594,6 +1594,26 @@ Global___Schedule: _TypeAlias = Schedule  # noqa: Y015
 class Service(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class NodeIdByPathEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
@@ -1620,6 +1640,7 @@ class Service(_message.Message):
     SCALED_REPLICAS_FIELD_NUMBER: _builtins.int
     SCALING_REASON_FIELD_NUMBER: _builtins.int
     NEEDS_MORE_REPLICAS_FIELD_NUMBER: _builtins.int
+    NODE_ID_BY_PATH_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     """The name is unique among services."""
@@ -1706,6 +1727,10 @@ class Service(_message.Message):
     def reserved_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The fixed addresses in the spec. Nobody else gets them, even while the service has no task."""
 
+    @_builtins.property
+    def node_id_by_path(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps each path in its tasks' `found_paths` to the first node that has reported it."""
+
     def __init__(
         self,
         *,
@@ -1735,10 +1760,11 @@ class Service(_message.Message):
         scaled_replicas: _builtins.int = ...,
         scaling_reason: _builtins.str = ...,
         needs_more_replicas: _builtins.bool = ...,
+        node_id_by_path: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

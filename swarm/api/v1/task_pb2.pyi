@@ -201,6 +201,7 @@ class TaskStatus(_message.Message):
     CAUSE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     TARGETS_FIELD_NUMBER: _builtins.int
+    FOUND_PATHS_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
     NODE_AT_FAULT_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
@@ -227,6 +228,10 @@ class TaskStatus(_message.Message):
     def targets(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps each anonymous volume in `data` to its path in the container."""
 
+    @_builtins.property
+    def found_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The sources with `bind_create_source` that were a file, or a read-only folder with files."""
+
     def __init__(
         self,
         *,
@@ -239,12 +244,13 @@ class TaskStatus(_message.Message):
         cause: Global___TaskCause.ValueType = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
         targets: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        found_paths: _abc.Iterable[_builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
         node_at_fault: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "targets", b"targets", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "targets", b"targets", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -289,6 +295,26 @@ Global___TaskVolume: _TypeAlias = TaskVolume  # noqa: Y015
 class Task(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class RequiredPathsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
@@ -313,6 +339,7 @@ class Task(_message.Message):
     OUTGOING_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    REQUIRED_PATHS_FIELD_NUMBER: _builtins.int
     STRANDED_ID_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
@@ -387,6 +414,12 @@ class Task(_message.Message):
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskVolume]:
         """Set when the task is assigned to a node. Each volume has a VolumeRecord."""
 
+    @_builtins.property
+    def required_paths(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps a bind mount's source to the name of another node that has files there. If the path is
+        missing, the agent rejects the task instead of creating an empty folder.
+        """
+
     def __init__(
         self,
         *,
@@ -414,12 +447,13 @@ class Task(_message.Message):
         outgoing: _builtins.bool = ...,
         run: _builtins.int = ...,
         volumes: _abc.Iterable[Global___TaskVolume] | None = ...,
+        required_paths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         stranded_id: _builtins.str = ...,
         hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -16,7 +16,7 @@ from swarm.cli.container.attach import ExitStatus, attach_to, check_terminal, de
 from swarm.cli.container.list import print_wait
 from swarm.cli.container.logs import LogFollower
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError
+from swarm.cli.framework.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service.create import read_env_flags
@@ -90,7 +90,9 @@ def run(
     client = session.client
     auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
     try:
-        service_id = client.services.create(spec, registry_auth=auth).service.service.id
+        answer = client.services.create(spec, registry_auth=auth)
+        print_warnings(answer.warnings)
+        service_id = answer.service.service.id
     except SwarmError as error:
         raise CliError(error.message, EXIT_USAGE) from None
     if detach:

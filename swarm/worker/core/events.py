@@ -216,6 +216,7 @@ class Prepared:
     data: Sequence[str] = ()
     # Maps a volume's name to its path in the container.
     targets: Mapping[str, str] = field(default_factory=dict[str, str])
+    found_paths: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

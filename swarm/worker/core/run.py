@@ -150,6 +150,7 @@ def task_run(
         slot=None if is_job(spec) else task.slot,
         anonymous_volumes=tuple(volume for volume in task.volumes if volume.service_id),
         required_volumes=tuple(volume.name for volume in task.volumes if volume.must_exist),
+        required_paths=dict(task.required_paths),
         networks=networks,
         engine_networks=_engine_networks(task, spec, node),
         predefined_network=predefined_network_of(spec.task),

@@ -402,6 +402,7 @@ class TaskStateMachine:
         if self.phase is Phase.PREPARING:
             if self.status.state < api.TASK_STATE_READY:
                 self.status.data[:] = prepared.data
+                self.status.found_paths[:] = prepared.found_paths
                 for volume in prepared.volumes:
                     target = prepared.targets.get(volume.name, "")
                     if volume.service_id and len(target.encode()) <= VOLUME_TARGET_MAX:

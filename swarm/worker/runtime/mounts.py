@@ -6,20 +6,24 @@ A database therefore keeps its data when its task is replaced, as it does with `
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from swarm import api
 from swarm.model.limits import IMAGE_VOLUMES_MAX
+from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import SERVICE_LABEL, anonymous_volume_labels
 from swarm.model.volumes import (
     anonymous_name,
     belongs_at,
     binds_folder,
     clean_path,
+    creatable_sources,
     is_anonymous_mount,
     is_disk_file_system,
     is_inside,
@@ -162,6 +166,34 @@ def check_required(run: TaskRun, found: Iterable[api.NodeVolume]) -> None:
             f"empty one with `swarmctl volume choose --node {node_id} {name}`.",
             "mounts",
         )
+
+
+def check_bind_sources(run: TaskRun) -> list[str]:
+    """Return the task's `found_paths`. This call blocks.
+
+    Raise RuntimeRefused if this node would create a path at which another node has files.
+    """
+    paths = creatable_sources(run.container.mounts)
+    for path in paths:
+        if path in run.required_paths and not os.path.lexists(path):
+            raise RuntimeRefused(
+                f"{path} is missing on this node, but {run.required_paths[path]} has it. Copy it "
+                "here, or add a constraint. To start with an empty folder, list the path in the "
+                f"label {SHARED_VOLUMES.label}.",
+                "mounts",
+            )
+    # A replica's own data follows other rules (see manager/core/scheduler/volume_affinity.py).
+    written = writable_sources(run.container.mounts, api.MOUNT_TYPE_BIND)
+    return [path for path in paths if _has_content(Path(path), count_folder=path not in written)]
+
+
+def _has_content(path: Path, *, count_folder: bool) -> bool:
+    with suppress(OSError):
+        if count_folder and path.is_dir():
+            with os.scandir(path) as entries:
+                return any(entries)
+        return path.is_file()
+    return False
 
 
 def is_on_local_disk(options: Mapping[str, str]) -> bool:

@@ -155,6 +155,8 @@ class TaskRun:
     anonymous_volumes: tuple[api.TaskVolume, ...] = ()
     # These volumes have data, so the task is refused if one is missing.
     required_volumes: tuple[str, ...] = ()
+    # Maps each path that must not be created to the name of a node that has it.
+    required_paths: Mapping[str, str] = field(default_factory=dict[str, str])
     # The networks that the task joins through the node's router. If this is empty and the task
     # doesn't use "host" or "none" networking, it joins the engine's default bridge, if any.
     networks: tuple[TaskNetwork, ...] = ()

@@ -14,7 +14,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.kinds import by_key_digest, by_writer
-from swarm.manager.core.volumes import anonymous, departures, records
+from swarm.manager.core.volumes import anonymous, bind_sources, departures, records
 from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
@@ -45,13 +45,13 @@ class Recorder(Controller):
 
     def _queue_task(self, task: api.Task) -> None:
         """Queue a stored task, unless it is history. Its volumes may have been removed since."""
-        if data_of(task) and (is_desired_running(task) or not is_terminal(task)):
+        if _has_report(task) and (is_desired_running(task) or not is_terminal(task)):
             self._task_by_id[task.id] = task
 
     def ingest_change(self, change: StoreChange, _view: View, _now: float) -> None:
         old, new = change.old, change.new
         if isinstance(new, api.Task):
-            if data_of(new) and isinstance(old, api.Task) and old.status != new.status:
+            if _has_report(new) and isinstance(old, api.Task) and old.status != new.status:
                 self._task_by_id[new.id] = new
             elif new.status.data and new.desired_state == api.TASK_STATE_REMOVE:
                 self._changed_service_ids[new.service_id] = None
@@ -68,6 +68,9 @@ class Recorder(Controller):
             self._joined_node_ids[row.node_id] = None
             for task in view.tasks_of_node(row.node_id):
                 self._queue_task(task)
+        elif isinstance(row, api.Service) and bind_sources.list_paths(view.current_spec(row.id)):
+            for task in view.tasks_of_service(row.id):
+                self._queue_task(task)
 
     def run_pass(self, ctx: PassContext) -> None:
         draft = ctx.draft
@@ -82,8 +85,13 @@ class Recorder(Controller):
         for task in self._task_by_id.values():
             with ctx.guard_service(task.service_id):
                 _record_status(draft, task)
+                bind_sources.record_found_paths(draft, task)
         self._joined_node_ids.clear()
         self._task_by_id.clear()
+
+
+def _has_report(task: api.Task) -> bool:
+    return bool(data_of(task) or task.status.found_paths)
 
 
 def _has_former_key(node: api.Node) -> bool:

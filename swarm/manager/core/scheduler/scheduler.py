@@ -31,6 +31,7 @@ from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.manager.core.store import Draft, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.bind_sources import require_found_paths
 from swarm.model.containers import has_started, is_container, was_cancelled
 from swarm.model.messages import copy_with
 from swarm.model.placeholders import hostname_of_task
@@ -386,6 +387,7 @@ class Scheduler:
                 assigned.hostname = hostname_of_task(assigned, spec, info.node.description).lower()
         if demand.generic and info is not None:
             assigned.assigned_generic.extend(info.assign_generic(task.id, demand))
+        require_found_paths(draft, assigned)
         slots = [slot_key(assigned)]
         if info is not None and (demand.volumes or self._group_of[task.id].slot or not task.slot):
             with draft.group(slots[0]):

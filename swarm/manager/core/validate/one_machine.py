@@ -3,9 +3,16 @@
 from collections.abc import Iterator, Sequence
 
 from swarm import api
+from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.bind_sources import list_paths
+from swarm.model.autoscaling import most_replicas
 from swarm.model.modes import is_per_node
 from swarm.model.networks import HOST_GATEWAY
+from swarm.model.reference import is_loopback
+from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.units import join_names
 from swarm.model.volumes import is_named_volume
 
 
@@ -34,5 +41,40 @@ def warn_of_memory_volumes(view: View, specs: Sequence[api.ServiceSpec]) -> Iter
             )
 
 
+def warn_of_empty_folders(view: View, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:
+    """Yield one warning for all paths that may be missing on a node that runs these services."""
+    paths = {
+        path
+        for spec in specs
+        for path in list_paths(spec)
+        if not _is_tied_to(view, spec, path) and _may_run_on_several_machines(view, spec)
+    }
+    if paths:
+        yield (
+            f"A node that lacks {join_names(sorted(paths))} may mount an empty folder instead. "
+            "Use a volume or a config, or add a constraint such as node.hostname==NAME. If all "
+            f"nodes have the same files, list the paths in the label {SHARED_VOLUMES.label}."
+        )
+
+
+def _is_tied_to(view: View, spec: api.ServiceSpec, path: str) -> bool:
+    """Return True if the service's only replica stays on the only node with the folder's data."""
+    rows = [row for row in records.records_named(view, path) if not row.abandoned]
+    written = records.records_written_by(view, spec.annotations.name, 1)
+    return most_replicas(spec) == 1 and len(rows) == 1 and rows[0] in written
+
+
+def _may_run_on_several_machines(view: View, spec: api.ServiceSpec) -> bool:
+    machines = map(_identify_machine, filter(demand_of(spec).meets_constraints, view.nodes()))
+    first = next(machines, None)
+    return any(machine != first for machine in machines)
+
+
+def _identify_machine(node: api.Node) -> str:
+    """Return a value that nodes share if they run on one machine, as in `swarmctl local`."""
+    is_local = is_loopback(node.status.address)
+    return "" if is_local else node.description.data_path.machine or node.id
+
+
 def _may_run_anywhere(view: View, spec: api.ServiceSpec) -> bool:
-    return len(view.nodes()) > 1 and not (spec.task.placement.constraints or is_per_node(spec))
+    return not is_per_node(spec) and _may_run_on_several_machines(view, spec)

@@ -188,7 +188,11 @@ def run(view: View, service_id: str, now_ns: int, who: str, *, replace: bool) ->
 
 def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
     """Return the warnings for a user who creates or updates a service with this spec."""
-    return [*_list_own_warnings(view, spec), *warn_of_ambiguous_names(view, [spec])]
+    return [
+        *_list_own_warnings(view, spec),
+        *warn_of_ambiguous_names(view, [spec]),
+        *one_machine.warn_of_empty_folders(view, [spec]),
+    ]
 
 
 def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[str]:
@@ -200,6 +204,7 @@ def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[s
     return [
         *(f"{name_all('service', names)}: {text}" for text, names in names_by_text.items()),
         *one_machine.warn_of_memory_volumes(view, specs),
+        *one_machine.warn_of_empty_folders(view, specs),
         *warn_of_ambiguous_names(view, specs),
     ]
 

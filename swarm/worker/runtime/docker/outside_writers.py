@@ -3,20 +3,13 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from swarm.model.volumes import binds_folder, is_disk_file_system, is_folder
+from swarm.model.volumes import binds_folder, is_disk_file_system, is_folder, is_system_path
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, Identity
-
-# Monitors, log collectors and file managers mount these folders, which are no program's own data.
-_SYSTEM_FOLDER = re.compile(
-    r"/(etc|home|media|mnt|opt|root|srv|tmp|usr|var(/lib|/log|/tmp)?)?"
-    r"|/var/lib/docker(/containers|/volumes)?|(/var)?/run(/.*)?|(/usr)?/lib/modules"
-)
 
 _Json = Mapping[str, Any]
 
@@ -57,7 +50,7 @@ def match_writers(
     found: dict[str, str] = {}
     for name in names:
         folder = name if is_folder(name) else folder_by_volume.get(name)
-        if folder and not _SYSTEM_FOLDER.fullmatch(folder):
+        if folder and not is_system_path(folder):
             top = resolve(folder)
             for path, container_name in container_by_path.items():
                 if path.is_relative_to(top) and (path == top or os.path.isdir(path)):  # noqa: PTH112
