@@ -12,6 +12,8 @@ from swarm.host import regular_file
 
 # In CI a checkout often belongs to another user. Its settings must not make Git run a program.
 _LIST_TRACKED = ("git", "-c", "safe.directory=*", "-c", "core.fsmonitor=", "ls-files", "-z")
+# In a partial clone, Git would fetch missing objects with a command from those settings.
+_NO_FETCH = {"GIT_ALLOW_PROTOCOL": ""}
 
 
 class LocalDisk:
@@ -43,8 +45,12 @@ class LocalDisk:
     def list_tracked(self, folder: str) -> list[str]:
         if self._checkout is None or not os.access(folder, os.X_OK):
             return []
+        # A hook has GIT_DIR, with which Git would take each folder for the top of the checkout.
+        env = {key: value for key, value in os.environ.items() if not key.startswith("GIT_")}
         try:
-            listed = subprocess.run(_LIST_TRACKED, cwd=folder, capture_output=True, check=False)
+            listed = subprocess.run(
+                _LIST_TRACKED, cwd=folder, env=env | _NO_FETCH, capture_output=True, check=False
+            )
         except FileNotFoundError:
             raise OSError(errno.ENOENT, "Install Git to tell settings from data", folder) from None
         return os.fsdecode(listed.stdout).split("\0")[:-1]
