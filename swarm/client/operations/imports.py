@@ -1,13 +1,14 @@
 """Fill new volumes with a project's files, before any of its services starts (decision 84).
 
 A one-off container mounts the volumes, and receives the files as `cp` sends them. Until the files
-are durable, a volume has a definition with IMPORTING_LABEL, which stops every deployment.
+are durable, a volume has a definition with IMPORTING_LABEL, which stops every deployment. The
+label's value is the import's token. A later import of the same volume replaces an unfinished one.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 
 from swarm import api
@@ -49,24 +50,36 @@ def import_files(
     volumes = [one for one in client.volumes.list().volumes if one.name in names]
     if taken := next((one for one in volumes if IMPORTING_LABEL not in one.labels), None):
         raise SwarmError(f"Somebody has created the volume {taken.name} meanwhile. Deploy again.")
-    _discard(client, stack.name, names)
+    unfinished = {one.name: one.labels[IMPORTING_LABEL] for one in volumes}
+    _discard(client, stack.name, dict.fromkeys(names, "") | unfinished)
+    token = secrets.token_hex(8)
+    token_by_name = {one.volume.name: token if one.has_files else "" for one in imports}
     try:
         marks = [
-            client.volumes.create(api.Volume(name=volume.name, labels={IMPORTING_LABEL: "true"}))
-            for volume in (one.volume for one in imports if one.has_files)
+            client.volumes.create(api.Volume(name=name, labels={IMPORTING_LABEL: token}))
+            for name in (one.volume.name for one in imports if one.has_files)
         ]
         for constraints, together in _group_by_place(stack, imports, planned).items():
             _fill(client, _write_spec(stack.name, together, constraints), together, on_start)
     except (SwarmError, KeyboardInterrupt):
         with suppress(SwarmError):  # The marks stay then.
-            _discard(client, stack.name, names)
+            _discard(client, stack.name, token_by_name)
         raise
     for mark in marks:
         client.volumes.remove_definition(mark.id)
 
 
-def _discard(client: Client, stack: str, names: Collection[str]) -> None:
-    """Remove the containers and the volumes of an import that isn't complete."""
+def _discard(client: Client, stack: str, token_by_name: Mapping[str, str]) -> None:
+    """Remove the containers and the volumes of an import that isn't complete.
+
+    Spare each volume that doesn't have the token. Another import has filled it, or is filling it.
+    """
+    volumes = (one for one in client.volumes.list().volumes if one.name in token_by_name)
+    names = token_by_name.keys() - {
+        one.name
+        for one in volumes
+        if one.labels.get(IMPORTING_LABEL, "") != token_by_name[one.name]
+    }
     service_ids = [
         view.service.id
         for view in services_of(client, stack)

@@ -1,0 +1,32 @@
+"""Two imports of one folder at the same time."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarm.client import SwarmError
+from swarm.client.operations.project_files import resolve_files
+from swarm.client.operations.stacks import fill_volumes, load_stack
+from tests.support.networks.lab import start_lab
+from tests.support.volumes.transfers import find_folder, needs_copy_programs
+
+pytestmark = [needs_copy_programs, pytest.mark.timeout(300)]
+
+
+def test_replaced_import_spares_the_volume_of_its_successor(tmp_path: Path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/rows").write_text("rows")
+    file = tmp_path / "compose.yaml"
+    file.write_text("services: {db: {image: swarm/demo, volumes: ['./data:/data']}}")
+    with start_lab("oci", managers=1, workers=0) as lab:
+
+        def import_data(on_start) -> None:
+            stack = load_stack("shop", str(file))
+            imports = resolve_files(lab.client, stack, ["./data"]).imports
+            fill_volumes(lab.client, stack, imports, prune=False, on_start=on_start)
+
+        with pytest.raises(SwarmError):
+            import_data(lambda _: import_data(print))
+        assert (find_folder(lab, "shop_data") / "rows").read_text() == "rows"
