@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
@@ -9,7 +10,6 @@ from typing import NamedTuple
 from swarm import api
 from swarm.compose.stack import Stack
 from swarm.model.project_files import (
-    FILE_LABEL,
     IMPORTED_LABEL,
     IMPORTING_LABEL,
     PATH_LABEL,
@@ -20,8 +20,7 @@ from swarm.model.volumes import is_named_volume
 
 _NOT_IN_A_NAME = re.compile(r"[^a-zA-Z0-9_.-]+")
 # A volume's name has up to 200 characters, which include the stack's name and perhaps a hash.
-_PATH_LENGTH_MAX = 120
-_KEPT_LABELS = (FILE_LABEL, IMPORTED_LABEL)
+_PATH_LENGTH_MAX = 110
 
 
 class PathVolume(NamedTuple):
@@ -58,28 +57,36 @@ class PathVolumes:
 
     def is_imported(self, path: str) -> bool:
         """Return True if the path has an imported volume. In the home, its name is enough."""
-        labels = self._labels_by_name.get(self._name_by_path.get(path, self.name_after(path)))
+        labels = self._labels_by_name.get(self._find_name(path))
         return labels is not None and (IMPORTED_LABEL in labels or path.startswith("~/"))
 
     def find(self, path: str) -> PathVolume | None:
-        """Return the path's volume if it exists. Raise ValueError if the file declares it too.
-
-        A copy, a restore and `volume create` give a volume no stack. Its name then decides.
-        """
-        name = self._name_by_path.get(path, self.name_after(path))
-        labels = self._labels_by_name.get(name)
-        if path in self._name_by_path:
-            self._check_undeclared(name)
-        elif labels is None or STACK_LABEL in labels or name in self._declared:
+        """Return the path's volume if it exists. Raise ValueError if the file declares it too."""
+        if not (name := self._find_name(path)):
             return None
-        kept = {key: value for key, value in (labels or {}).items() if key in _KEPT_LABELS}
-        return self._claim(path, name, kept)
+        self._check_undeclared(name)
+        imported = self._labels_by_name[name].get(IMPORTED_LABEL)
+        return self._claim(path, name, {IMPORTED_LABEL: imported} if imported else {})
+
+    def _find_name(self, path: str) -> str:
+        """Return the name of the path's volume, or "" if it has none.
+
+        A copy, a restore and `volume create` give a volume no labels. Its name then decides.
+        """
+        names = (self._name_file(path), self._name_uniquely(path), self.name_after(path))
+        return self._name_by_path.get(path) or next(filter(self._is_unclaimed, names), "")
+
+    def _is_unclaimed(self, name: str) -> bool:
+        labels = self._labels_by_name.get(name)
+        return not (labels is None or STACK_LABEL in labels or name in self._declared)
 
     def is_partly_imported(self, name: str) -> bool:
         return IMPORTING_LABEL in self._labels_by_name[name]
 
-    def add(self, path: str, labels: Mapping[str, str]) -> PathVolume:
+    def add(self, path: str, labels: Mapping[str, str], *, is_file: bool = False) -> PathVolume:
         """Return a new volume for the path, or raise ValueError if its name is taken."""
+        if is_file:
+            return self._claim(path, self._name_file(path), labels)
         name = self._name_by_path.get(path, self.name_after(path))
         if path not in self._name_by_path and name in {*self._labels_by_name, *self._declared}:
             if IMPORTED_LABEL not in labels:
@@ -87,14 +94,15 @@ class PathVolumes:
                     f"would be stored in the volume {name}, but that name is taken. Rename one of "
                     f"them, or pass --import {path} to get a volume with another name."
                 )
-            name = f"{name}-{hash_path(self._stack, path)}"
+            name = self._name_uniquely(path)
         return self._claim(path, name, labels)
 
     def _claim(self, path: str, name: str, labels: Mapping[str, str]) -> PathVolume:
         own = {**labels, STACK_LABEL: self._stack, PATH_LABEL: path}
         self._labels_by_name[name] = self._labels_by_name.get(name, {}) | own
         self._name_by_path[path] = name
-        return PathVolume(name, own, labels.get(FILE_LABEL, ""))
+        is_file = name == self._name_file(path)
+        return PathVolume(name, own, posixpath.basename(path) if is_file else "")
 
     def _check_undeclared(self, name: str) -> None:
         if name in self._declared:
@@ -106,6 +114,14 @@ class PathVolumes:
     def name_after(self, path: str) -> str:
         words = _NOT_IN_A_NAME.sub("_", re.sub("^~", "home", path).lstrip("./"))[-_PATH_LENGTH_MAX:]
         return f"{self._stack}_{words or 'project' + '-parent' * path.count('..')}"
+
+    def _name_uniquely(self, path: str) -> str:
+        # The hash leaves out the stack, because `stack restore --as` changes only the prefix.
+        return f"{self.name_after(path)}-{hash_path('', path)}"
+
+    def _name_file(self, path: str) -> str:
+        """Return the name for a single file. A label wouldn't survive a copy or a restore."""
+        return f"{self._name_uniquely(path)}-file"
 
 
 def _list_named(specs: Iterable[api.ServiceSpec]) -> list[api.Mount]:

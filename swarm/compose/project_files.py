@@ -24,7 +24,7 @@ from swarm.compose.sent_files import Listing, find_excess, list_files
 from swarm.compose.stack import Stack
 from swarm.model.limits import SENT_BYTES_MAX, SENT_FILES_MAX
 from swarm.model.modes import is_per_node
-from swarm.model.project_files import FILE_LABEL, IMPORTED_LABEL, move_path
+from swarm.model.project_files import IMPORTED_LABEL, move_path
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.units import bytes_size
 from swarm.model.volumes import clean_path, is_inside
@@ -194,18 +194,29 @@ class _Rule:
             raise ValueError(f"is already stored in the volume {root.name}. Leave out --import.")
         if isinstance(root := self._find_on_node(path) or root, NodePath):
             raise ValueError(f"can't be imported, because it {self._describe_on_node(path, root)}")
-        status, labels = self._disk.read_status(path), {IMPORTED_LABEL: "true"}
-        if status.is_file:
-            labels[FILE_LABEL] = posixpath.basename(path)
-        elif status.mode and not status.is_folder:
+        status = self._disk.read_status(path)
+        if status.mode and not (status.is_file or status.is_folder):
             raise ValueError("is a socket, FIFO or device. Mount it by its path on the node.")
-        volume = self._add_volume(path, labels)
+        volume = self._add_volume(path, {IMPORTED_LABEL: "true"}, is_file=status.is_file)
         self._files.imports.append(Import(volume, path, has_files(self._disk, path)))
         return volume
 
-    def _add_volume(self, path: str, labels: dict[str, str]) -> PathVolume:
-        volume = self._files.new_volumes[path] = self._volumes.add(self._short(path), labels)
+    def _add_volume(
+        self, path: str, labels: dict[str, str], *, is_file: bool = False
+    ) -> PathVolume:
+        self._check_no_placeholder(path)
+        volume = self._volumes.add(self._short(path), labels, is_file=is_file)
+        self._files.new_volumes[path] = volume
         return volume
+
+    def _check_no_placeholder(self, path: str) -> None:
+        """Raise ValueError if the path differs between tasks. Only a volume's subpath can do so."""
+        folder, placeholder, _ = self._short(path).partition("{{")
+        if placeholder:
+            raise ValueError(
+                "has a placeholder. Use a named volume, or store the folder above it with "
+                f"--import {posixpath.dirname(folder)}."
+            )
 
     def _find_on_node(self, path: str) -> NodePath | None:
         """Return the node's folder if a service has written to it, as all did with 0.2.0."""
@@ -243,6 +254,7 @@ class _Rule:
                 return NodePath(path) if self._keeps_binds else self._list_sent(path)
 
     def _list_sent(self, path: str) -> Listing:
+        self._check_no_placeholder(path)
         status, writer = self._disk.read_status(path), self._find_writer(path)
         is_ours = is_in_project(self._disk, status)
         if is_ours and not status.mode:

@@ -16,8 +16,6 @@ from swarm.model.volumes import is_inside
 PATH_LABEL = "swarm.path"
 # A service has this label for each sent file or folder. The key ends with the mount's target.
 SENT_LABEL_PREFIX = f"{PATH_LABEL}."
-# If a volume stores a single file, this label holds the file's name.
-FILE_LABEL = "swarm.path-file"
 # This label marks a volume that `--import` has filled.
 IMPORTED_LABEL = "swarm.path-imported"
 # This label marks an import's container, and its volumes' definitions until it is complete.

@@ -16,7 +16,7 @@ from swarm.compose.project import format_notes
 from swarm.compose.project_files import ClusterData, ProjectFiles, place_files
 from swarm.compose.stack import Stack
 from swarm.model.limits import SECRET_BYTES_END, SENT_FILES_MAX
-from swarm.model.project_files import IMPORTING_LABEL, list_sent_files
+from swarm.model.project_files import IMPORTING_LABEL, hash_path, list_sent_files
 from swarm.model.stacks import STACK_LABEL
 from tests.support.needs import needs
 
@@ -129,6 +129,32 @@ def test_writable_folder_is_sent_only_if_git_tracks_a_file(project: Project):
 
 
 @needs("git")
+def test_git_hook_doesnt_make_data_look_tracked(project: Project, monkeypatch):
+    project.track("conf/a.ini")
+    project.write("data/rows")
+    monkeypatch.setenv("GIT_DIR", str(project.folder / ".git"))
+    assert "./data has files" in project.refuse("./data:/data")
+
+
+@needs("git")
+def test_settings_of_a_checkout_run_no_program(project: Project):
+    project.track("conf/a.ini")
+    script = """
+        git -c user.name=a -c user.email=a@b commit -qm first
+        git sparse-checkout set --sparse-index other
+        rm -r .git/objects/??
+        git config remote.origin.url .
+        git config remote.origin.promisor true
+        git config remote.origin.uploadpack "touch $PWD/ran; false"
+        git config core.fsmonitor "touch $PWD/ran; false"
+    """
+    subprocess.run(["sh", "-ec", script], cwd=project.folder, check=True)
+    project.write("conf/b.ini")
+    assert "./conf has files" in project.refuse("./conf:/conf")
+    assert not (project.folder / "ran").exists()
+
+
+@needs("git")
 def test_folder_with_generated_files_is_refused(project: Project):
     project.track("conf/a.template", "conf/key", *(f"etc/{name}/a" for name in "abcd"))
     project.write(".gitignore", content=b"*.log\n/conf/key\nconf/data/*\n")
@@ -214,6 +240,23 @@ def test_copied_or_restored_volume_is_found_by_its_name(project: Project):
     assert project.resolve("./data:/data") == ["/data = shop_data"]
 
 
+def test_volumes_that_lose_their_labels_keep_their_paths(project: Project):
+    project.write("acme.json", "a/b/rows", "a_b/rows")
+    mounts = "./acme.json:/acme.json ./a/b:/a ./a_b:/b"
+    imported = project.resolve(mounts, imports="acme.json a/b a_b")
+    (project.folder / "acme.json").unlink()
+    names = (one.name for one in project.files.new_volumes.values())
+    project.cluster = ClusterData(volumes=[api.Volume(name=name) for name in names])
+    assert project.resolve(mounts) == imported
+
+
+@pytest.mark.parametrize("mode", ["rw", "ro"])
+def test_path_with_a_placeholder_must_be_inside_a_volume(project: Project, mode: str):
+    mount = f"'./data/{{{{.Task.Slot}}}}:/data:{mode}'"
+    assert project.refuse(mount).endswith("with --import ./data.")
+    assert project.resolve(mount, imports="data")[0].startswith("/data = shop_data/{{.Task.Slot}}")
+
+
 def test_empty_folder_passes_on_its_mode_but_no_placeholder(project: Project):
     project.write("logs/.gitkeep")
     (project.folder / "logs").chmod(0o777)
@@ -268,7 +311,7 @@ def test_import_of_a_parent_folder_takes_all_paths_inside(project: Project):
     mounts = "./data/web/a.php:/a.php ./data/ssl:/ssl ./acme.json:/acme.json"
     wanted = [
         "/a.php = shop_data/web/a.php",
-        "/acme.json = shop_acme.json/acme.json",
+        f"/acme.json = shop_acme.json-{hash_path('', './acme.json')}-file/acme.json",
         "/ssl = shop_data/ssl",
     ]
     assert project.resolve(mounts, imports="data data/ssl acme.json") == wanted
