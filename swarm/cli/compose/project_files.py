@@ -7,10 +7,9 @@ from collections.abc import Sequence
 import click
 
 from swarm.cli.compose.files import print_notes
-from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.flags import list_option, metavar
 from swarm.client import Client
-from swarm.client.operations.project_files import describe_files, resolve_files, warn_of_binds
+from swarm.client.operations.project_files import describe_files, resolve_files
 from swarm.compose.project_files import Import, ProjectFiles
 from swarm.compose.stack import Stack
 
@@ -37,7 +36,6 @@ def prepare_files(
     keeps_binds = prefers_binds and all(endpoint.is_unix for endpoint in client.endpoints)
     files = resolve_files(client, stack, imports, keeps_binds=keeps_binds)
     print_notes(files.notes)
-    print_warnings(warn_of_binds(client, stack, files) if keeps_binds else ())
     if not quiet:
         for line in describe_files(stack, files):
             click.echo(line)

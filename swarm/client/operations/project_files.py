@@ -14,7 +14,7 @@ from swarm.client.operations.services import services_of
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
-from swarm.compose.project_files import ClusterData, NodePath, ProjectFiles, place_files
+from swarm.compose.project_files import ClusterData, ProjectFiles, place_files
 from swarm.compose.sent_files import merge_listings
 from swarm.compose.stack import Stack
 from swarm.model.reference import is_loopback
@@ -67,20 +67,6 @@ def describe_files(stack: Stack, files: ProjectFiles) -> Iterator[str]:
     stored = [f"{stack.short_path(p)} in the volume {v.name}" for p, v in files.new_volumes.items()]
     if stored:
         yield f"Storing {join_names(stored)}."
-
-
-def warn_of_binds(client: Client, stack: Stack, files: ProjectFiles) -> list[str]:
-    """Return a warning if relative paths stay bind mounts, although other machines lack them."""
-    bound = [path for path, one in files.source_by_path.items() if isinstance(one, NodePath)]
-    addresses = {view.node.status.address for view in client.nodes.list()} if bound else set[str]()
-    # The nodes of a local cluster have loopback addresses, and share their machine's disk.
-    if sum(not is_loopback(address) for address in addresses) < 2:
-        return []
-    warning = (
-        f"Only this machine has {join_names([*map(stack.short_path, bound)])}, but containers may "
-        "run on others. To send the files to every node, use `swarmctl stack deploy`."
-    )
-    return [warning]
 
 
 def _is_on_node(client: Client) -> bool:

@@ -52,8 +52,9 @@ def warn_of_empty_folders(view: View, specs: Sequence[api.ServiceSpec]) -> Itera
     if paths:
         yield (
             f"A node that lacks {join_names(sorted(paths))} may mount an empty folder instead. "
-            "Use a volume or a config, or add a constraint such as node.hostname==NAME. If all "
-            f"nodes have the same files, list the paths in the label {SHARED_VOLUMES.label}."
+            "Send the files with a relative path and `swarmctl stack deploy`, or add a constraint "
+            "such as node.hostname==NAME. If all nodes have the same files, list the paths in the "
+            f"label {SHARED_VOLUMES.label}."
         )
 
 
