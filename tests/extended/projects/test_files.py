@@ -260,12 +260,13 @@ def test_largest_folder_starts_and_old_versions_go(shop: Checkout):
 
 @pytest.mark.parametrize("lab", ["docker"], indirect=True)
 def test_files_and_imports_work_on_docker(shop: Checkout):
-    shop.write({"uploads/a": "imported"})
+    shop.write({"uploads/a": "imported", "group": "postgres:x:999:\n"})
     os.chown(shop.folder / "uploads", 7, 8)
-    shop.write({"compose.yaml": f"{COMPOSE}      - ./uploads:/up\n      - ./uploads/new:/new\n"})
-    shop.deploy("--import ./uploads")
+    mounts = ("./uploads:/up", "./uploads/new:/new", "./group:/etc/group")
+    shop.write({"compose.yaml": COMPOSE + "".join(f"      - {mount}\n" for mount in mounts)})
+    shop.deploy("--import ./uploads --import ./group")
     assert (shop.read_pages(""), shop.count_rows()) == ({"first"}, 1)
     assert shop.run("exec shop_web.1 ls /etc/nginx/conf.d") == "site.conf\n"
     assert "Read-only" in shop.run("exec shop_web.1 sh -c 'echo >/www/new'", code=1)
-    script = "echo b >/new/b; cat /up/a /up/new/b; busybox stat -c %u:%g /up"
+    script = "echo >>/etc/group && echo b >/new/b; cat /up/a /up/new/b; busybox stat -c %u:%g /up"
     assert shop.run(f"exec shop_db.1 sh -c '{script}'") == "importedb\n7:8\n"
