@@ -22,6 +22,7 @@ from swarm.compose.path_volumes import PathVolume, PathVolumes
 from swarm.compose.project import Note
 from swarm.compose.sent_files import Listing, find_excess, list_files
 from swarm.compose.stack import Stack
+from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import SENT_BYTES_MAX, SENT_FILES_MAX
 from swarm.model.modes import is_per_node
 from swarm.model.project_files import IMPORTED_LABEL, move_path
@@ -38,7 +39,7 @@ _TOO_LARGE = (
     f"{bytes_size(SENT_BYTES_MAX)}. You can build it into an image with COPY in a Dockerfile."
 )
 _NOT_SENT = "Changes in these paths aren't sent, because they are stored in volumes"
-_ON_ONE_NODE = "A global service finds these imported paths on one node, and empty ones elsewhere"
+_ON_ONE_NODE = "Only one node gets these imported paths. Tasks on other nodes find them empty"
 _EMPTY = "These read-only folders are empty or missing"
 
 
@@ -101,6 +102,11 @@ def place_files(
     that has no volume stays a bind mount.
     """
     return _Rule(stack, disk, cluster, imports, keeps_binds).apply()
+
+
+def _must_spread(spec: api.ServiceSpec) -> bool:
+    """Return True if the service's tasks can't all follow a volume to its node."""
+    return is_per_node(spec) or 0 < spec.task.placement.max_replicas_per_node < most_replicas(spec)
 
 
 class _Rule:
@@ -297,7 +303,7 @@ class _Rule:
         return is_file_name and not self._disk.read_status(path).mode
 
     def _write_notes(self) -> Iterator[Note]:
-        per_node = {self._find_enclosing(m.source) for s, m in self._mounts if is_per_node(s)}
+        spread = {self._find_enclosing(m.source) for s, m in self._mounts if _must_spread(s)}
         for path, root in self._roots.items():
             if isinstance(root, NodePath):
                 if not self._keeps_binds:
@@ -308,7 +314,7 @@ class _Rule:
                 continue
             if path not in self._files.new_volumes and has_files(self._disk, path):
                 yield self._note(path, _NOT_SENT)
-            if path in per_node and IMPORTED_LABEL in root.labels:
+            if path in spread and IMPORTED_LABEL in root.labels:
                 yield self._note(path, _ON_ONE_NODE)
         for path in self._files.listing_by_path:
             has_data = any(is_inside(root, path) for root in self._roots)

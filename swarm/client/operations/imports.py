@@ -8,7 +8,7 @@ label's value is the import's token. A later import of the same volume replaces 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 
 from swarm import api
@@ -47,7 +47,9 @@ def import_files(
     If that fails, remove the volumes and raise SwarmError.
     """
     names = {one.volume.name for one in imports}
-    volumes = [one for one in client.volumes.list().volumes if one.name in names]
+    existing = client.volumes.list().volumes
+    volumes = [one for one in existing if one.name in names]
+    others = [one for one in existing if one.name not in names]
     if taken := next((one for one in volumes if IMPORTING_LABEL not in one.labels), None):
         raise SwarmError(f"Somebody has created the volume {taken.name} meanwhile. Deploy again.")
     unfinished = {one.name: one.labels[IMPORTING_LABEL] for one in volumes}
@@ -59,7 +61,7 @@ def import_files(
             client.volumes.create(api.Volume(name=name, labels={IMPORTING_LABEL: token}))
             for name in (one.volume.name for one in imports if one.has_files)
         ]
-        for constraints, together in _group_by_place(stack, imports, planned).items():
+        for constraints, together in group_by_place(stack, imports, planned, others).items():
             _fill(client, _write_spec(stack.name, together, constraints), together, on_start)
     except (SwarmError, KeyboardInterrupt):
         with suppress(SwarmError):  # The marks stay then.
@@ -92,8 +94,11 @@ def _discard(client: Client, stack: str, token_by_name: Mapping[str, str]) -> No
     remove_once_free(client, [one for one in client.volumes.list().volumes if one.name in names])
 
 
-def _group_by_place(
-    stack: Stack, imports: Sequence[Import], planned: Sequence[api.PlannedTask]
+def group_by_place(
+    stack: Stack,
+    imports: Sequence[Import],
+    planned: Sequence[api.PlannedTask],
+    existing: Sequence[api.Volume],
 ) -> dict[tuple[str, ...], list[Import]]:
     """Map placement constraints to the imports that need them."""
     # Tasks of global services come first, so that the others replace them.
@@ -101,15 +106,27 @@ def _group_by_place(
     groups: dict[tuple[str, ...], list[Import]] = {}
     for one in imports:
         users = {
-            spec.annotations.name: spec.task.placement.constraints
+            spec.annotations.name: spec.task
             for spec in stack.services
             if any(mount.source == one.volume.name for mount in spec.task.container.mounts)
         }
-        nodes = [f"node.id=={task.node_id}" for task in ordered if task.service_name in users]
-        # A scheduled job has no task in the plan.
-        constraints = nodes[-1:] or sorted({text for texts in users.values() for text in texts})
+        node_ids = [task.node_id for task in ordered if task.service_name in users]
+        constraints = [*map(_require_node, node_ids[-1:])] or _place_idle(users.values(), existing)
         groups.setdefault(tuple(constraints), []).append(one)
     return groups
+
+
+def _place_idle(tasks: Collection[api.TaskSpec], existing: Sequence[api.Volume]) -> list[str]:
+    """Return constraints for services that have no task in the plan, such as scheduled jobs."""
+    mounted = {mount.source for task in tasks for mount in task.container.mounts}
+    node_ids = {one.node_id for one in existing if one.name in mounted and not one.is_abandoned}
+    if len(node_ids := node_ids - {""}) == 1:
+        return [*map(_require_node, node_ids)]
+    return sorted({text for task in tasks for text in task.placement.constraints})
+
+
+def _require_node(node_id: str) -> str:
+    return f"node.id=={node_id}"
 
 
 def _write_spec(

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from swarm.client.operations.imports import group_by_place
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import load_stack
 from swarm.compose.errors import PathsError
@@ -46,6 +47,7 @@ class Project:
         text = "services:\n"
         for name, mounts in (("web", web), ("db", db)):
             text += f"  {name}:\n    image: x\n    volumes: [{', '.join(mounts.split())}]\n"
+        text += f"    deploy: {options.pop('db_deploy', '{}')}\n"
         (self.folder / "c.yml").write_text(text + "volumes: {named: }\n")
         services = options.pop("services", ())
         self.stack = load_stack("shop", str(self.folder / "c.yml"), services=services)
@@ -321,6 +323,28 @@ def test_import_of_a_parent_folder_takes_all_paths_inside(project: Project):
     for imports in ("", "data data/ssl acme.json"):
         assert project.resolve(mounts, imports=imports) == wanted
         assert (project.stack.services, project.files.imports) == (first, [])
+
+
+@pytest.mark.parametrize(
+    ("deploy", "is_noted"),
+    [
+        ("{replicas: 2}", False),
+        ("{replicas: 2, placement: {max_replicas_per_node: 1}}", True),
+        ("{mode: global}", True),
+    ],
+)
+def test_import_for_tasks_on_several_nodes_gets_a_note(project: Project, deploy, is_noted):
+    project.write("site/index.html")
+    project.resolve("", "./site:/www:ro", imports="site", db_deploy=deploy)
+    assert ("Only one node" in project.notes) == is_noted
+
+
+def test_import_for_an_idle_job_goes_to_its_other_volume(project: Project):
+    project.resolve("./dumps:/dumps named:/db:ro", imports="dumps")
+    existing = [api.Volume(name="shop_named", node_id="n2"), api.Volume(name="x", node_id="n3")]
+    assert [*group_by_place(project.stack, project.files.imports, [], existing)] == [
+        ("node.id==n2",)
+    ]
 
 
 def test_interrupted_import_stops_all_but_another_import(project: Project):
