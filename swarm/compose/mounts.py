@@ -98,7 +98,8 @@ def _find_paths(
         for volume in Fields(service, f"services.{name}").section_list("volumes"):
             source = volume.node.get("source")
             if isinstance(source, Scalar) and is_wanted(source):
-                use = RelativePath(source.place, "" if volume.boolean("read_only") else name)
+                writer = "" if volume.boolean("read_only") else name
+                use = RelativePath(source.place, writer, volume.text("target"))
                 if use.writer and not found.get(source.text, use).writer:
                     del found[source.text]
                 found.setdefault(source.text, use)

@@ -63,6 +63,8 @@ class RelativePath:
     place: Place
     # A service that mounts the path without `ro`, or "" if there is none.
     writer: str
+    # The path in that service's container.
+    target: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -232,16 +232,23 @@ class _Rule:
             for mount in spec.task.container.mounts
             if mount.type == api.MOUNT_TYPE_BIND and not mount.read_only
         }
-        for spec, mount in self._mounts:
-            name = spec.annotations.labels.get(ONE_OFF_OF_LABEL, spec.annotations.name)
-            source = deployed.get((name, clean_path(mount.target)))
-            if source and mount.source == path and not mount.read_only:
+        for name, target in self._list_writers(path):
+            if source := deployed.get((name, clean_path(target))):
                 return NodePath(path if self._keeps_binds else source)
         is_recorded = any(record.name == path for record in self._cluster.folders)
         if is_recorded and path in self._stack.relative_paths:
             # A node of 0.2.0 has created a folder in the place of each file that it lacked.
             return None if self._disk.read_status(path).is_file else NodePath(path)
         return None
+
+    def _list_writers(self, path: str) -> Iterator[tuple[str, str]]:
+        """Yield the service and the target of the path's writable mounts."""
+        for spec, mount in self._mounts:
+            if mount.source == path and not mount.read_only:
+                name = spec.annotations.labels.get(ONE_OFF_OF_LABEL, spec.annotations.name)
+                yield name, mount.target
+        if writer := self._find_writer(path):  # This service may be unselected.
+            yield f"{self._stack.name}_{writer}", self._stack.relative_paths[path].target
 
     def _find_source(self, path: str) -> NodePath | PathVolume | Listing:
         outer = self._find_enclosing(path)
@@ -334,7 +341,8 @@ class _Rule:
         name = self._volumes.name_after(self._short(path))
         return (
             f"stays a folder of {record.hostname}. To store it in a volume, run `swarmctl volume "
-            f"create --from {record.hostname}:{record.name} {name}`, and deploy again."
+            f"create --from {record.hostname}:{record.name} {name}`, and deploy again. If it "
+            f"has no data, run `swarmctl volume abandon {record.name}` instead."
         )
 
     @contextmanager

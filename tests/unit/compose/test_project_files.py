@@ -273,8 +273,8 @@ def test_missing_read_only_folder_is_empty_with_a_note(project: Project):
     assert "empty or missing: ./conf.d" in project.notes
 
 
-def _bind(source: str, target: str) -> api.ServiceSpec:
-    spec = api.ServiceSpec(annotations=api.Annotations(name="shop_web"))
+def _bind(source: str, target: str, name: str = "shop_web") -> api.ServiceSpec:
+    spec = api.ServiceSpec(annotations=api.Annotations(name=name))
     spec.task.container.mounts.add(type=api.MOUNT_TYPE_BIND, source=source, target=target)
     return spec
 
@@ -286,6 +286,12 @@ def test_deployed_bind_mount_stays_at_the_old_checkout(project: Project):
         "/wal = /old/data/wal:ro",
     ]
     assert "stays the node's path /old/data" in project.notes
+
+
+def test_bind_mount_of_an_unselected_writer_stays(project: Project):
+    project.cluster = ClusterData(services=[_bind("/old/data", "/db", "shop_db")])
+    found = project.resolve("./data:/data:ro", "./data:/db", services=["web"])
+    assert found == ["/data = /old/data:ro"]
 
 
 def test_recorded_folder_stays_until_it_is_copied(project: Project):
