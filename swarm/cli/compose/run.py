@@ -36,9 +36,10 @@ from swarm.client.operations.service_states import get_existing
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.command_words import split_command
 from swarm.compose.dialect import Dialect
+from swarm.compose.errors import Place
 from swarm.compose.mounts import apply_volume
 from swarm.compose.names import Names
-from swarm.compose.project import Project
+from swarm.compose.project import Project, RelativePath
 from swarm.model.containers import REMOVE_AFTER_NS
 from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
 from swarm.model.settings import SCHEDULE
@@ -100,10 +101,12 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     client, name = options.session.client, one_off.annotations.name
     _check_name_free(client, name, stack.names)
     specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
-    running = replace(stack, services=specs)
-    files = prepare_files(client, running, flags["imports"], quiet=True, prefers_binds=True)
-    # Send build output to stderr, because scripts expect only the container's output on stdout.
+    relative = _find_relative_paths(service, flags["volume"])
+    running = replace(stack, services=specs, relative_paths=relative | stack.relative_paths)
+    # Send other output to stderr, because scripts expect only the container's output on stdout.
     with redirect_stdout(sys.stderr):
+        quiet = flags["quiet"] or not relative
+        files = prepare_files(client, running, flags["imports"], quiet=quiet, prefers_binds=True)
         deployment = Deployment.prepare(options.session, stack, files, flags)
     replace(deployment, stack=running).submit(quiet=True)
     service_id = client.services.get(name).service.id
@@ -184,6 +187,13 @@ def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[
         kept = [other for other in container.mounts if other.target != mount.target]
         container.ClearField("mounts")
         container.mounts.extend([*kept, mount])
+
+
+def _find_relative_paths(service: str, volumes: Sequence[str]) -> dict[str, RelativePath]:
+    """Return the relative paths in the values of `--volume`, which count as the project's."""
+    mounts = (parse_volume_flag(text) for text in volumes if text.startswith(".") and ":" in text)
+    place = Place("--volume")
+    return {one.source: RelativePath(place, "" if one.read_only else service) for one in mounts}
 
 
 def _check_name_free(client: Client, name: str, declared: Sequence[str]) -> None:

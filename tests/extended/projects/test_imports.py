@@ -1,4 +1,4 @@
-"""Two imports of one folder at the same time."""
+"""Imports that overlap, and imports for a one-off container."""
 
 from __future__ import annotations
 
@@ -30,3 +30,12 @@ def test_replaced_import_spares_the_volume_of_its_successor(tmp_path: Path):
         with pytest.raises(SwarmError):
             import_data(lambda _: import_data(print))
         assert (find_folder(lab, "shop_data") / "rows").read_text() == "rows"
+
+
+def test_relative_path_of_compose_run_follows_the_rule(tmp_path: Path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("dump.sql").write_text("rows")
+    Path("compose.yaml").write_text("{name: shop, services: {db: {image: swarm/demo}}}")
+    with start_lab("oci", managers=1, workers=0) as lab:
+        command = "compose run --rm -T --import dump.sql -v ./dump.sql:/dump --entrypoint cat db"
+        assert lab.swarmctl(f"{command} /dump").endswith("rows")
