@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+import re
 import stat
 from collections.abc import Collection, Iterator
 from pathlib import PurePosixPath
@@ -12,8 +13,12 @@ from swarm.model.project_files import move_path
 from swarm.model.volumes import is_inside
 
 # Git can't store an empty folder, so people put one of these files into it.
-PLACEHOLDERS = (".gitkeep", ".keep", ".gitignore")
+_PLACEHOLDERS = (".gitkeep", ".keep", ".gitignore")
 GIT_FOLDER = ".git"
+# Folders are often named like conf.d, so that is no file's suffix.
+_FILE_NAME = re.compile(r".+\.(?!d$)[A-Za-z][A-Za-z0-9]*|\.env|\.htpasswd|[A-Z][a-z]+file")
+# The home has the user's contexts, and so their token.
+SUDO_HINT = "Run the command as its owner, or with `sudo --preserve-env=HOME,SWARM_TOKEN`."
 
 
 class Status(NamedTuple):
@@ -49,6 +54,10 @@ class Disk(Protocol):
 
     def read_file(self, path: str) -> bytes: ...
 
+    def stamp_tree(self, path: str) -> str:
+        """Return a short text that changes with any file at or below the path."""
+        ...
+
     def list_tracked(self, folder: str) -> list[str]:
         """Return the names of the files in and below a folder that Git tracks."""
         ...
@@ -66,6 +75,16 @@ def has_files(disk: Disk, path: str) -> bool:
         return any(_walk_files(disk, disk.read_status(path).real_path))
     except PermissionError:  # A database keeps other users out of its folder.
         return True
+
+
+def is_missing_file(disk: Disk, path: str) -> bool:
+    """Return True if the path is missing, and has the name of a file."""
+    return bool(_FILE_NAME.fullmatch(posixpath.basename(path))) and not disk.read_status(path).mode
+
+
+def is_tracked(disk: Disk, folder: str) -> bool:
+    """Return True if Git tracks a file in the folder that is no placeholder."""
+    return any(posixpath.basename(name) not in _PLACEHOLDERS for name in disk.list_tracked(folder))
 
 
 def expects_files(disk: Disk, folder: str, skipped: Collection[str]) -> bool:
@@ -100,5 +119,5 @@ def _walk_files(disk: Disk, real_path: str) -> Iterator[str]:
         if status.real_path != path or (status.mode and not status.is_folder):
             yield path
         elif status.is_folder:
-            names = (name for name in disk.list_names(path) if name not in PLACEHOLDERS)
+            names = (name for name in disk.list_names(path) if name not in _PLACEHOLDERS)
             pending += (posixpath.join(path, name) for name in names)

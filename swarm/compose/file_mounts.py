@@ -6,9 +6,10 @@ import stat
 from collections.abc import Iterable, Iterator
 
 from swarm import api
+from swarm.compose.data_roots import NodePath
 from swarm.compose.disk import Disk, Status
 from swarm.compose.path_volumes import PathVolume
-from swarm.compose.project_files import NodePath, ProjectFiles
+from swarm.compose.project_files import ProjectFiles
 from swarm.compose.sent_files import Listing, merge_listings
 from swarm.compose.stack import Stack
 from swarm.model.file_target import target_path
@@ -91,11 +92,12 @@ def _convert_mount(
 
 def _list_inner(top: str, files: ProjectFiles) -> Iterator[tuple[str, NodePath | PathVolume]]:
     """Yield the paths below `top` whose data is somewhere else than that of `top`."""
+    outer = files.source_by_path[top]
+    source = outer.source if isinstance(outer, NodePath) else ""
     for path, root in files.root_by_path.items():
-        if path != top and is_inside(path, top):
-            outer = files.source_by_path[top]
-            if not (isinstance(outer, NodePath) and root == (move_path(path, top, outer.source),)):
-                yield path, root
+        is_part = source and root == NodePath(move_path(path, top, source))
+        if path != top and is_inside(path, top) and not is_part:
+            yield path, root
 
 
 def _mount_data(mount: api.Mount, path: str, source: NodePath | PathVolume) -> api.Mount:

@@ -94,6 +94,10 @@ class Stack:
         mounts = ((spec, mount) for spec in self.services for mount in spec.task.container.mounts)
         return [(spec, mount) for spec, mount in mounts if self.is_relative(mount)]
 
+    def find_writer(self, path: str) -> str:
+        """Return a service that mounts a relative path without `ro`, or ""."""
+        return self.relative_paths[path].writer if path in self.relative_paths else ""
+
     def short_path(self, path: str) -> str:
         """Return an absolute path as the project's Compose file would write it, like "./data"."""
         is_own = any(is_inside(path, one) or is_inside(one, path) for one in self.own_paths)

@@ -16,7 +16,7 @@ from swarm.model.volumes import is_inside
 PATH_LABEL = "swarm.path"
 # A service has this label for each sent file or folder. The key ends with the mount's target.
 SENT_LABEL_PREFIX = f"{PATH_LABEL}."
-# This label marks a volume that `--import` has filled.
+# This label marks a volume that `--import` has filled. It holds a stamp of the files.
 IMPORTED_LABEL = "swarm.path-imported"
 # This label marks an import's container, and its volumes' definitions until it is complete.
 IMPORTING_LABEL = "swarm.path-importing"
@@ -43,13 +43,18 @@ def sent_file_version(secret_name: str) -> int:
     return int(found[1] or 1) if found else 0
 
 
-def list_sent_files(spec: api.ServiceSpec) -> Iterator[tuple[str, api.SecretReference]]:
-    """Yield the path in the project and the reference of each file that a service was sent."""
-    path_by_target = {
+def map_sent_targets(spec: api.ServiceSpec) -> dict[str, str]:
+    """Map the target of each sent file or folder to its path in the project."""
+    return {
         key.removeprefix(SENT_LABEL_PREFIX): path
         for key, path in spec.annotations.labels.items()
         if key.startswith(SENT_LABEL_PREFIX)
     }
+
+
+def list_sent_files(spec: api.ServiceSpec) -> Iterator[tuple[str, api.SecretReference]]:
+    """Yield the path in the project and the reference of each file that a service was sent."""
+    path_by_target = map_sent_targets(spec)
     for secret in spec.task.container.secrets:
         above = [target for target in path_by_target if is_inside(secret.file.name, target)]
         if above and sent_file_version(secret.secret_name):

@@ -14,9 +14,9 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option, ignored_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
-from swarm.client import Client
+from swarm.client import Client, NotFoundError
 from swarm.client.copying import copy_from_task, copy_to_task
-from swarm.client.operations.container_lookup import IsServiceError, find_container
+from swarm.client.operations.container_lookup import find_container
 
 _CHUNK_BYTES = 256 << 10
 
@@ -76,7 +76,7 @@ def _task_with_files(client: Client, reference: str) -> api.Task:
     """Return a container's latest task, even if it has exited, or a service's running task."""
     try:
         newest = find_container(client, reference).task
-    except IsServiceError:
+    except NotFoundError:  # It may be a service, a task or a `container_name`.
         newest = None
     return newest.task if newest is not None else container_task(client, reference)
 

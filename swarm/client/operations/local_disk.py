@@ -7,6 +7,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from swarm.client.operations.tree_archives import stamp_tree
 from swarm.compose.disk import GIT_FOLDER, Status
 from swarm.host import regular_file
 
@@ -41,6 +42,9 @@ class LocalDisk:
 
     def read_file(self, path: str) -> bytes:
         return regular_file.read(path)
+
+    def stamp_tree(self, path: str) -> str:
+        return stamp_tree(path)
 
     def list_tracked(self, folder: str) -> list[str]:
         if self._checkout is None or not os.access(folder, os.X_OK):

@@ -11,10 +11,11 @@ from swarm import api
 from swarm.client import Client, RefusedError, SwarmError
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.services import services_of
+from swarm.compose.data_roots import ClusterData
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
-from swarm.compose.project_files import ClusterData, ProjectFiles, place_files
+from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.sent_files import merge_listings
 from swarm.compose.stack import Stack
 from swarm.model.reference import is_loopback
@@ -32,7 +33,7 @@ def resolve_files(
     """
     paths = [_find_imported(stack, path) for path in imports]
     if not (stack.list_relative_mounts() or stack.own_paths):
-        return ProjectFiles()
+        return ProjectFiles({}, {}, {})
     disk = LocalDisk(stack.folder)
     cluster = ClusterData(
         [view.spec for view in services_of(client, stack.name)],
@@ -58,7 +59,7 @@ def describe_files(stack: Stack, files: ProjectFiles) -> Iterator[str]:
     if sent:
         total = merge_listings(sent.values())
         count = format_count(len(total.files), "file")
-        is_writable = any(stack.relative_paths[path].writer for path in sent)
+        is_writable = any(map(stack.find_writer, sent))
         yield (
             f"Sending {join_names([*map(stack.short_path, sent)])} ({count}, "
             f"{human_size(total.size_bytes, 3)}). Containers can only read them."
@@ -81,13 +82,14 @@ def _is_on_node(client: Client) -> bool:
 
 def _find_imported(stack: Stack, written: str) -> str:
     """Return the absolute path for a value of `--import`, as the file or a shell writes it."""
-    importable = {*stack.relative_paths, *stack.own_paths}
+    sources = {mount.source for spec in stack.services for mount in spec.task.container.mounts}
+    importable = sources & {*stack.relative_paths, *stack.own_paths}
     for path in (stack.full_path(written), os.path.normpath(Path.cwd() / written)):
         if written and any(is_inside(mounted, path) for mounted in importable):
             return path
     known = join_names(sorted(map(stack.short_path, importable)))
-    hint = f"Choose one of {known}." if known else "The file has no relative paths."
-    raise SwarmError(f"Can't import {written}, because no service mounts it. {hint}")
+    hint = f"Choose one of {known}." if known else "Leave out --import."
+    raise SwarmError(f"Can't import {written}, because no selected service mounts it. {hint}")
 
 
 def _list_folders(client: Client) -> Iterator[api.VolumeRecord]:

@@ -10,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 
 from swarm.client import Client, SwarmError
+from swarm.compose.disk import SUDO_HINT
 
 _CHUNK_BYTES = 256 << 10
 # A node keeps an archive's headers in memory, so a large tree takes several archives.
@@ -29,17 +30,15 @@ def send_tree(
     # The archive only describes files. It remembers them to find hard links.
     with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
         try:
-            before = _stamp_tree(top)
+            before = stamp_tree(source)
             paths = (path for path in _walk(top) if not only_folders or path.is_dir())
             while batch := list(islice(paths, _ARCHIVE_MEMBERS_MAX)):
                 names = (str(Path(target.lstrip("/"), path.relative_to(top))) for path in batch)
                 members = map(describer.gettarinfo, batch, names)
                 _send_archive(client, task_id, _pack(zip(members, batch, strict=True)))
-            has_changed = _stamp_tree(top) != before
+            has_changed = stamp_tree(source) != before
         except PermissionError as error:
-            raise SwarmError(
-                f"Can't read {error.filename}. Run the command as its owner, or with sudo."
-            ) from None
+            raise SwarmError(f"Can't read {error.filename}. {SUDO_HINT}") from None
         except (FileNotFoundError, EOFError):
             has_changed = True
         except OSError as error:
@@ -56,6 +55,14 @@ def send_marker(client: Client, task_id: str, name: str) -> None:
     client.tasks.write_files(task_id, "/", _pack([(tarfile.TarInfo(name), Path(os.devnull))]))
 
 
+def stamp_tree(source: str) -> str:
+    """Return a short text that changes with any file at or below a path. Raise OSError."""
+    top = Path(source).resolve()
+    paths = _walk(top) if top.exists() else ()
+    # A new, renamed or deleted file changes its folder's time too.
+    return f"{sum(path.lstat().st_ctime_ns for path in paths) % 2**64:x}"
+
+
 def _walk(top: Path) -> Iterator[Path]:
     """Yield each folder before its content. Links aren't followed."""
     pending = [top]
@@ -63,11 +70,6 @@ def _walk(top: Path) -> Iterator[Path]:
         yield (path := pending.pop())
         if path.is_dir() and not path.is_symlink():
             pending += path.iterdir()
-
-
-def _stamp_tree(top: Path) -> int:
-    """Return a number that changes with any file of the tree."""
-    return sum(hash((path, path.lstat().st_ctime_ns)) for path in _walk(top))
 
 
 def _send_archive(client: Client, task_id: str, chunks: Iterator[bytes]) -> None:

@@ -215,7 +215,7 @@ def test_no_way_out_on_any_path(cluster: Cluster, deployer: User) -> None:
     cluster.do("service", "update", "-d", "--mount-add", f"{bind},readonly", "shop_web")
     cluster.do("service", "update", "-d", "--mount-rm", "/host", "shop_web")
     (deployer.home / "bad.yml").write_text((SHOP % 1).replace("files:/data", "/:/host"))
-    message = "User ci may not mount the node's folder / in service shop_web. Use a volume, or ask"
+    message = "User ci may not mount the node's folder / in service shop_web. Remove it, use a"
     with (
         cluster.connect() as admin,
         deployer.connect() as client,

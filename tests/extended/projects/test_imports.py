@@ -10,7 +10,8 @@ from swarm.client import SwarmError
 from swarm.client.operations.project_files import resolve_files
 from swarm.client.operations.stacks import fill_volumes, load_stack
 from tests.support.networks.lab import start_lab
-from tests.support.volumes.transfers import find_folder, needs_copy_programs
+from tests.support.volumes.s3 import serve_s3, target_command
+from tests.support.volumes.transfers import find_folder, needs_copy_programs, refusal_of
 
 pytestmark = [needs_copy_programs, pytest.mark.timeout(300)]
 
@@ -39,3 +40,25 @@ def test_relative_path_of_compose_run_follows_the_rule(tmp_path: Path, monkeypat
     with start_lab("oci", managers=1, workers=0) as lab:
         command = "compose run --rm -T --import dump.sql -v ./dump.sql:/dump --entrypoint cat db"
         assert lab.swarmctl(f"{command} /dump").endswith("rows")
+
+
+def test_failed_write_names_the_import_that_is_backed_up(tmp_path: Path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("conf", "photos"):
+        Path(name).write_text(name)
+    Path("c.yml").write_text("""services:
+      web:
+        image: swarm/demo
+        command: sh -ec 'echo >>/conf; exec /bin/demo'
+        volumes: [./conf:/conf]
+      album: {image: swarm/demo, container_name: album, volumes: ['./photos:/photos:ro']}
+    """)
+    deploy = "stack deploy --detach=false -c c.yml --import photos"
+    with start_lab("oci", managers=1, workers=0) as lab, serve_s3(lab, tmp_path) as s3:
+        assert "pass --import ./conf." in refusal_of(lab, f"{deploy} shop")
+        lab.swarmctl(f"{deploy} --import conf shop")
+        lab.swarmctl(target_command(lab, "offsite", s3.location))
+        assert "shop_photos" in lab.swarmctl("stack backup shop")
+        assert "shop_photos" in lab.swarmctl("stack restore --force shop")
+        lab.swarmctl("cp album:/photos copy")
+        assert Path("copy").read_text() == "photos"

@@ -10,11 +10,12 @@ from swarm import api
 from swarm.client.operations.imports import group_by_place
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import load_stack
+from swarm.compose.data_roots import ClusterData
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
 from swarm.compose.project import format_notes
-from swarm.compose.project_files import ClusterData, ProjectFiles, place_files
+from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.stack import Stack
 from swarm.model.limits import SECRET_BYTES_END, SENT_FILES_MAX
 from swarm.model.project_files import IMPORTING_LABEL, hash_path, list_sent_files
@@ -351,6 +352,21 @@ def test_import_for_an_idle_job_goes_to_its_other_volume(project: Project):
     assert [*group_by_place(project.stack, project.files.imports, [], existing)] == [
         ("node.id==n2",)
     ]
+
+
+def test_import_is_not_repeated_in_silence_for_newer_files(project: Project):
+    project.write("data/rows")
+    project.resolve("./data:/data", imports="data")
+    project.deploy_and_remove()
+    project.write("data/more")
+    assert "never overwritten" in project.refuse("./data:/data", imports="data")
+
+
+def test_restored_volume_does_not_replace_sent_files(project: Project):
+    project.write("conf/a.ini")
+    sent = project.resolve("./conf:/conf:ro")
+    project.cluster = ClusterData(project.stack.services, [api.Volume(name="shop_conf")])
+    assert project.resolve("./conf:/conf:ro") == sent
 
 
 def test_interrupted_import_stops_all_but_another_import(project: Project):

@@ -11,6 +11,7 @@ from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes.policy import is_reconfigured
+from swarm.manager.core.volumes.records import find_mounting
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
 
@@ -94,6 +95,9 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
         case api.VolumeRecord():
             services = filter(None, map(view.service_by_name, by_writing_service(row)))
             yield from ((api.TABLE_SERVICE, service.id) for service in services)
+            yield from (
+                (api.TABLE_SERVICE, one.service_id) for one in find_mounting(view, row.name)
+            )
         case api.Transfer():
             yield api.TABLE_TRANSFER, row.volumes[0]
         case api.BackupTarget():

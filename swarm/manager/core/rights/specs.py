@@ -193,7 +193,7 @@ def _check_mount(subject: Subject, mount: api.Mount) -> Iterator[Excess]:
     yield from _check_labels(subject, mount.volume_labels)
     if mount.type not in (api.MOUNT_TYPE_VOLUME, api.MOUNT_TYPE_TMPFS):
         action = f"mount the node's folder {mount.source}"
-        yield from subject.check_host_access(action, "Use a volume")
+        yield from subject.check_host_access(action, "Remove it, use a volume")
         return
     if mount.source:
         # No placeholder can change the text before it.

@@ -18,6 +18,7 @@ from swarm.manager.core.store.kinds import (
     by_writing_service,
 )
 from swarm.manager.core.transfers import backups, drains, expiry, phases
+from swarm.manager.core.volumes.groups import data_of_service
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.policy import is_reconfigured
 from swarm.manager.core.volumes.records import record_id
@@ -125,6 +126,7 @@ class Agenda(Controller):
 
     def _track_service(self, service: api.Service, view: View) -> None:
         self._mark_records(view.find(api.VolumeRecord, by_writing_service, service.name))
+        self._mark_records(data_of_service(view, service))
 
     def _mark_targets(self, view: View) -> None:
         self._mark_items((api.TABLE_BACKUP_TARGET, row.id) for row in view.rows(api.BackupTarget))

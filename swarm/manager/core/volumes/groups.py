@@ -16,6 +16,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_mounted_volume, by_writing_service
 from swarm.manager.core.volumes import anonymous, policy, records
 from swarm.model.modes import is_job, is_per_node
+from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_terminal
@@ -108,16 +109,35 @@ def find_users(view: View, names: Iterable[str], node_id: str) -> list[api.Task]
 
 
 def data_of_service(view: View, service: api.Service) -> Iterator[api.VolumeRecord]:
-    """Yield the records of the volumes and folders that the service writes to, and that last."""
+    """Yield the records of the volumes and folders that the service writes to, and that last.
+
+    A project's path that only an import has written to counts for the services that read it.
+    """
     written = view.find(api.VolumeRecord, by_writing_service, service.name)
-    return (row for row in written if _keeps_data_in(view, service, row))
+    yield from (row for row in written if _keeps_data_in(view, service, row))
+    for name in _list_stored_paths(view.current_spec(service.id)):
+        yield from (row for row in records.records_named(view, name) if _is_only_read(view, row))
 
 
 def find_lead_writer(view: View, record: api.VolumeRecord) -> api.ServiceSpec | None:
-    """Return the spec whose labels say how the data is backed up, if any service writes to it."""
+    """Return the spec whose labels say how the data is backed up, if it is a service's data."""
     services = filter(None, map(view.service_by_name, sorted(by_writing_service(record))))
-    specs = (view.current_spec(row.id) for row in services if _keeps_data_in(view, row, record))
+    specs = [view.current_spec(row.id) for row in services if _keeps_data_in(view, row, record)]
+    if _is_only_read(view, record):
+        readers = (row.spec for row in records.find_mounting(view, record.name))
+        specs += (spec for spec in readers if record.name in _list_stored_paths(spec))
     return min(specs, key=policy.rank_spec, default=None)
+
+
+def _list_stored_paths(spec: api.ServiceSpec) -> list[str]:
+    """Return the volumes that store a project's paths, and that the replicas mount read-only."""
+    mounts = () if is_per_node(spec) else spec.task.container.mounts
+    return sorted({m.source for m in mounts if m.read_only and PATH_LABEL in m.volume_labels})
+
+
+def _is_only_read(view: View, record: api.VolumeRecord) -> bool:
+    has_writer = any(map(view.service_by_name, by_writing_service(record)))
+    return not has_writer and records.holds_data(record) and has_data_to_copy(view, record)
 
 
 def _keeps_data_in(view: View, service: api.Service, record: api.VolumeRecord) -> bool:

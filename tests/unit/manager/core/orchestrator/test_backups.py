@@ -17,6 +17,7 @@ from swarm.manager.core.validate.stack_restores import new_stack_restore, new_st
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import judge_coverage, judge_state_coverage
 from swarm.model.messages import copy_with
+from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
 from swarm.model.transfers import gate_report_id, has_ended
 from tests.support.data_cluster import DataCluster, db
@@ -568,3 +569,16 @@ def test_rehearsal_writes_to_no_target(blog) -> None:
     blog.begin_restore()
     uses = {step.prepare_repository.use for _, step in blog.list_steps()}
     assert uses == {api.REPOSITORY_USE_READ}
+
+
+def test_imported_path_is_backed_up_if_it_is_only_read():
+    blog = Blog()
+    reader = db("g_files:/d", name="g_reader")
+    reader.task.container.mounts[0].read_only = True
+    reader.task.container.mounts[0].volume_labels[PATH_LABEL] = "./files"
+    blog.deploy(db("g_data:/d"), reader, prune=True)
+    add_target(blog, "s3:host/bucket", is_default=None)
+    skip_hours(blog, 25)
+    blog.work()
+    assert blog.coverage("g_files").is_recent
+    assert "g_files" in blog.listed["g_reader"][0].volumes

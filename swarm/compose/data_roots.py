@@ -1,0 +1,220 @@
+"""Finds the paths of a project that hold data, and the volume or node's folder that has each.
+
+Such a path is a root. It decides for the paths inside it, and the innermost root wins.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import stat
+from collections.abc import Collection, Iterator, Sequence
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from swarm import api
+from swarm.compose.disk import Disk, has_files, is_in_project, is_missing_file
+from swarm.compose.path_volumes import PathVolume, PathVolumes
+from swarm.compose.stack import Stack
+from swarm.model.project_files import IMPORTED_LABEL, map_sent_targets, move_path
+from swarm.model.stacks import ONE_OFF_OF_LABEL
+from swarm.model.volumes import clean_path, is_inside
+
+# A node gives a new volume this mode, owner and group.
+_NEW_VOLUME = (stat.S_IFDIR | 0o755, 0, 0)
+
+
+class ClusterData(NamedTuple):
+    """The stack's deployed services, all volumes, and the records of the nodes' folders."""
+
+    services: Sequence[api.ServiceSpec] = ()
+    volumes: Sequence[api.Volume] = ()
+    folders: Sequence[api.VolumeRecord] = ()
+
+
+class NodePath(NamedTuple):
+    """A file or folder of the node, which stays a bind mount."""
+
+    source: str
+
+
+class Import(NamedTuple):
+    """A new volume that is filled from the client's path before any service starts."""
+
+    volume: PathVolume
+    path: str
+    # If False, the volume gets only the folders, with their owners and modes.
+    has_files: bool
+
+
+class DataRoots:
+    """Collects a stack's roots. The parameters are those of `place_files`."""
+
+    def __init__(
+        self,
+        stack: Stack,
+        disk: Disk,
+        cluster: ClusterData,
+        wanted_imports: Collection[str],
+        keeps_binds: bool,
+    ) -> None:
+        self._stack, self._disk, self._cluster = stack, disk, cluster
+        self._wanted_imports, self._keeps_binds = wanted_imports, keeps_binds
+        self._mounts = stack.list_relative_mounts()
+        self._volumes = PathVolumes(stack, cluster.services, cluster.volumes)
+        self.by_path: dict[str, NodePath | PathVolume] = {}
+        # The roots whose volumes don't exist yet.
+        self.new_volumes: dict[str, PathVolume] = {}
+        self.imports: list[Import] = []
+
+    def list_candidates(self) -> list[str]:
+        """Return the paths that may be roots and that a mount would show, outer ones first."""
+        # Unselected services count too, so that `compose up db` decides as `compose up` does.
+        stored = map(self._stack.full_path, self._volumes.paths)
+        mounted = {mount.source for _, mount in self._mounts}
+        named = [
+            path
+            for path in {*self._stack.relative_paths, *self._wanted_imports, *stored}
+            if any(is_inside(path, one) or is_inside(one, path) for one in mounted)
+        ]
+        above = (str(parent) for path in named for parent in PurePosixPath(path).parents)
+        return sorted({*named, *above})
+
+    def consider(self, path: str) -> None:
+        """Add the next candidate if it is a root.
+
+        Raise ValueError with the rest of a sentence about the path, or OSError.
+        """
+        root = self._find_volume(path)
+        if root is None and path in self._wanted_imports:
+            root = self._import(path)
+        elif root is None:
+            root = self._find_on_node(path) or self._store_if_empty(path)
+        if root is not None:
+            self.by_path[path] = root
+
+    def find_enclosing(self, path: str) -> str:
+        """Return the innermost root at or above the path, or ""."""
+        return max((root for root in self.by_path if is_inside(path, root)), key=len, default="")
+
+    def locate_data(self, path: str) -> NodePath | PathVolume | None:
+        """Return the part of a root that has the path, or None if the path is in no root."""
+        outer = self.find_enclosing(path)
+        match self.by_path.get(outer):
+            case NodePath(source):
+                return NodePath(move_path(path, outer, source))
+            case PathVolume() as volume:
+                return volume._replace(subpath=move_path(path, outer, volume.subpath))
+            case None:
+                return None
+
+    def describe_on_node(self, path: str, on_node: NodePath) -> str:
+        """Return the rest of a sentence that says how a path can stop being a node's."""
+        records = (one for one in self._cluster.folders if one.name == on_node.source)
+        if (record := next(records, None)) is None:
+            return f"stays the node's path {on_node.source}. To send it instead, add :ro."
+        name = self._volumes.name_after(self._stack.short_path(path))
+        return (
+            f"stays a folder of {record.hostname}. To store it in a volume, run `swarmctl volume "
+            f"create --from {record.hostname}:{record.name} {name}`, and deploy again. If it "
+            f"has no data, run `swarmctl volume abandon {record.name}` instead."
+        )
+
+    def _find_volume(self, path: str) -> PathVolume | None:
+        short, is_wanted = self._stack.short_path(path), path in self._wanted_imports
+        if (volume := self._volumes.find(short)) is None:
+            return None
+        if self._volumes.is_partly_imported(volume.name):
+            if is_wanted and has_files(self._disk, path):
+                return None
+            raise ValueError(
+                f"has only partly been imported. Pass --import {short} again, on the machine that "
+                f"has the files. To give up, run `swarmctl volume rm {volume.name}`."
+            )
+        if not is_wanted:
+            return None if self._is_still_sent(path, volume) else volume
+        # The same command may be repeated, but only while it would copy the same files.
+        if volume.labels.get(IMPORTED_LABEL) != self._disk.stamp_tree(path):
+            raise ValueError(
+                f"is already stored in the volume {volume.name}, which is never overwritten. "
+                f"Leave out --import, or delete its data with `swarmctl volume rm {volume.name}`."
+            )
+        return volume
+
+    def _is_still_sent(self, path: str, volume: PathVolume) -> bool:
+        """Return True if the stack runs with sent files, and a restore has brought the volume."""
+        specs = self._cluster.services
+        sent = (self._stack.full_path(p) for one in specs for p in map_sent_targets(one).values())
+        mounted = (mount.source for spec in specs for mount in spec.task.container.mounts)
+        return volume.name not in mounted and any(is_inside(one, path) for one in sent)
+
+    def _import(self, path: str) -> PathVolume | None:
+        outer = self.find_enclosing(path)
+        if outer in self._wanted_imports:
+            return None
+        root = None if outer in self.new_volumes else self.by_path.get(outer)
+        if isinstance(root, PathVolume):
+            raise ValueError(f"is already stored in the volume {root.name}. Leave out --import.")
+        if on_node := self._find_on_node(path) or root:
+            raise ValueError(f"can't be imported, as it {self.describe_on_node(path, on_node)}")
+        status = self._disk.read_status(path)
+        if status.mode and not (status.is_file or status.is_folder):
+            raise ValueError("is a socket, FIFO or device. Mount it by its path on the node.")
+        labels = {IMPORTED_LABEL: self._disk.stamp_tree(path)}
+        volume = self._add_volume(path, labels, is_file=status.is_file)
+        self.imports.append(Import(volume, path, has_files(self._disk, path)))
+        return volume
+
+    def _store_if_empty(self, path: str) -> PathVolume | None:
+        if self._keeps_binds or self.find_enclosing(path) or not self._stack.find_writer(path):
+            return None
+        disk, status = self._disk, self._disk.read_status(path)
+        if has_files(disk, path) or is_missing_file(disk, path) or not is_in_project(disk, status):
+            return None
+        volume = self._add_volume(path, {})
+        # A program that doesn't run as root may rely on the folder's owner or mode.
+        if status.mode and (status.mode, status.uid, status.gid) != _NEW_VOLUME:
+            self.imports.append(Import(volume, path, has_files=False))
+        return volume
+
+    def _add_volume(
+        self, path: str, labels: dict[str, str], *, is_file: bool = False
+    ) -> PathVolume:
+        check_no_placeholder(short := self._stack.short_path(path))
+        volume = self.new_volumes[path] = self._volumes.add(short, labels, is_file=is_file)
+        return volume
+
+    def _find_on_node(self, path: str) -> NodePath | None:
+        """Return the node's folder if a service has written to it, as all did with 0.2.0."""
+        deployed = {
+            (spec.annotations.name, clean_path(mount.target)): mount.source
+            for spec in self._cluster.services
+            for mount in spec.task.container.mounts
+            if mount.type == api.MOUNT_TYPE_BIND and not mount.read_only
+        }
+        for name, target in self._list_writers(path):
+            if source := deployed.get((name, clean_path(target))):
+                return NodePath(path if self._keeps_binds else source)
+        is_recorded = any(record.name == path for record in self._cluster.folders)
+        if is_recorded and path in self._stack.relative_paths:
+            # A node of 0.2.0 has created a folder in the place of each file that it lacked.
+            return None if self._disk.read_status(path).is_file else NodePath(path)
+        return None
+
+    def _list_writers(self, path: str) -> Iterator[tuple[str, str]]:
+        """Yield the service and the target of the path's writable mounts."""
+        for spec, mount in self._mounts:
+            if mount.source == path and not mount.read_only:
+                name = spec.annotations.labels.get(ONE_OFF_OF_LABEL, spec.annotations.name)
+                yield name, mount.target
+        if writer := self._stack.find_writer(path):  # This service may be unselected.
+            yield f"{self._stack.name}_{writer}", self._stack.relative_paths[path].target
+
+
+def check_no_placeholder(short_path: str) -> None:
+    """Raise ValueError if the path differs between tasks. Only a volume's subpath can do so."""
+    folder, placeholder, _ = short_path.partition("{{")
+    if placeholder:
+        raise ValueError(
+            "has a placeholder. Use a named volume, or store the folder above it with "
+            f"--import {posixpath.dirname(folder)}."
+        )
