@@ -84,8 +84,9 @@ def place_files(
     for path in sorted({mount.source for _, mount in stack.list_relative_mounts()}):
         with refusals.catch(path):
             data = roots.locate_data(path)
-            sources[path] = data or NodePath(path)
-            if not keeps_binds:
+            if keeps_binds:
+                sources[path] = data or NodePath(path)
+            else:
                 _check_exists(stack, disk, roots, path)
                 sources[path] = data or _list_sent(stack, disk, roots, path)
     listings = _select_sent(sources)
