@@ -134,12 +134,18 @@ def cancel_move(ctx: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Tas
     old = next(
         (task for task in tasks if task.id == new.replaces and is_desired_running(task)), None
     )
-    if old is None or old.revision != new.revision:
-        return tasks
-    if not slots.gave_up(ctx, old) and not _is_drain_cancelled(ctx, old):
+    if old is None or not _is_needless(ctx, old, new):
         return tasks
     slots.remove_task(ctx, new)
     return [task for task in tasks if task.id != new.id]
+
+
+def _is_needless(ctx: PassContext, old: api.Task, new: api.Task) -> bool:
+    if old.revision == new.revision:
+        return slots.gave_up(ctx, old) or _is_drain_cancelled(ctx, old)
+    # An update begins this replica again. Otherwise `new` could wait forever for the volume of
+    # `old`, which keeps running until `new` has started.
+    return slots.never_assigned(new) and _is_drain_cancelled(ctx, old)
 
 
 def _cancel_rebalancing(

@@ -44,7 +44,7 @@ _METHODS_BY_ROLE = {
         GetCaller Audit AppendAudit GetCluster WatchManagers GetRegistry GetNode ListNodes
         GetService ListServices ServiceHistory StackHistory GetTask ListTasks ServiceLogs Explain
         GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
-        GetImage ListImages ListVolumes ListBackups ListCoverage ListTransfers
+        GetImage ListImages ListVolumes ListBackups ListCoverage ListTransfers ListBackupTargets
         Stats GetUsage DiskUsage Watch WatchProblems Events
     """,
     api.USER_ROLE_DEPLOYER: """
@@ -55,7 +55,7 @@ _METHODS_BY_ROLE = {
         TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
         ResolveImages BuildImage CheckRegistryAccess
         CreateVolume RemoveVolumeDefinition RemoveVolumes ChooseVolumes CreateTransfer
-        CancelTransfer ListBackupTargets
+        CancelTransfer
         Attach ReadFiles WriteFiles ReadRoot CommitContainer ListProcesses
         StartContainer StopContainer KillContainer
     """,

@@ -346,7 +346,7 @@ def cancel(view: View, key: str, who: str) -> api.Transaction:
             f"The {what} is replacing the data now. Find the old data afterwards with `swarmctl "
             "volume ls --kept`."
         )
-    changes = [replacement_of(copy_with(row, cancelled=True)) for row in parts]
+    changes = [replacement_of(copy_with(row, cancelled=True)) for row in parts or [transfer]]
     return api.Transaction(who=who, changes=changes)
 
 
