@@ -385,6 +385,23 @@ def test_pending_replacement_is_cancelled_with_the_drain(new_cluster) -> None:
     assert not cluster.pending("web")
 
 
+def test_update_during_a_cancelled_drain_finishes(new_cluster) -> None:
+    cluster = new_cluster()
+    cluster.add_node("a")
+    spec = cluster.spec(1)
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    cluster.create_service("web", spec)
+    cluster.obey()
+    drain(cluster, "a")
+    spec.task.container.image = "newer"
+    cluster.update_service("web", spec)
+    cluster.obey()
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
+    cluster.obey()
+    assert [task.revision for task in cluster.running("web")] == [2]
+
+
 @pytest.mark.parametrize("begun", [False, True])
 def test_one_shot_task_ending_during_drain_is_not_rerun(cluster, begun: bool) -> None:
     policy = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
