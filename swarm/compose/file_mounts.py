@@ -93,10 +93,12 @@ def _convert_mount(
 def _list_inner(top: str, files: ProjectFiles) -> Iterator[tuple[str, NodePath | PathVolume]]:
     """Yield the paths below `top` whose data is somewhere else than that of `top`."""
     outer = files.source_by_path[top]
-    source = outer.source if isinstance(outer, NodePath) else ""
     for path, root in files.root_by_path.items():
-        is_part = source and root == NodePath(move_path(path, top, source))
-        if path != top and is_inside(path, top) and not is_part:
+        if path == top or not is_inside(path, top):
+            continue
+        # A bind mount already shows the node's folders below it.
+        shown = move_path(path, top, outer.source) if isinstance(outer, NodePath) else ""
+        if root != NodePath(shown):
             yield path, root
 
 
