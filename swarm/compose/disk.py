@@ -15,7 +15,7 @@ from swarm.model.volumes import is_inside
 # Git can't store an empty folder, so people put one of these files into it.
 _PLACEHOLDERS = (".gitkeep", ".keep", ".gitignore")
 GIT_FOLDER = ".git"
-# Folders are often named like conf.d, so that is no file's suffix.
+# Folders are often named like conf.d, so .d doesn't count as a file's suffix.
 _FILE_NAME = re.compile(r".+\.(?!d$)[A-Za-z][A-Za-z0-9]*|\.env|\.htpasswd|[A-Z][a-z]+file")
 # The home has the user's contexts, and so their token.
 SUDO_HINT = "Run the command as its owner, or with `sudo --preserve-env=HOME,SWARM_TOKEN`."
@@ -83,7 +83,7 @@ def is_missing_file(disk: Disk, path: str) -> bool:
 
 
 def is_tracked(disk: Disk, folder: str) -> bool:
-    """Return True if Git tracks a file in the folder that is no placeholder."""
+    """Return True if Git tracks a file in the folder, other than a placeholder."""
     return any(posixpath.basename(name) not in _PLACEHOLDERS for name in disk.list_tracked(folder))
 
 

@@ -125,7 +125,7 @@ def parse_networks(
 
 
 def _note_host_mode(project: Project) -> Iterator[Note]:
-    """Yield a note for each service on the network host. Docker would route it to containers."""
+    """Yield a note for each service in host mode. Unlike in Docker, it can't reach containers."""
     for name, service in project.services.items():
         fields = Fields(service, f"services.{name}")
         if fields.text("network_mode") == HOST:

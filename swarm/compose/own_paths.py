@@ -29,7 +29,7 @@ def adopt_imported_paths(stack: Stack, cluster: ClusterData, imports: Collection
 
 
 def refuse_own_paths(stack: Stack, disk: Disk, cluster: ClusterData) -> Iterator[ComposeError]:
-    """Yield an error if a client that is no node has paths that the services would miss.
+    """Yield an error if a client outside the cluster has paths that the services would miss.
 
     A path is accepted if the cluster knows it already, or if the file has chosen its nodes.
     """

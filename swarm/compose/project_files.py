@@ -191,7 +191,10 @@ class _Refusals:
 
     @contextmanager
     def catch(self, path: str) -> Generator[None]:
-        """Record a ValueError, whose text continues a sentence about the path, or an OSError."""
+        """Refuse the path if the block raises OSError or ValueError.
+
+        A ValueError's text is printed after the path, as in "./data has files".
+        """
         try:
             yield
         except ValueError as error:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 class Ignored(NamedTuple):
     """A key that protects nothing, but that a program may miss."""
 
-    # The warning, which is followed by all the keys that it applies to.
+    # The text of the warning. A list of the ignored keys is printed after it.
     text: str
 
 

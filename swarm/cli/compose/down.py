@@ -157,7 +157,7 @@ def _select_volumes(
             # The labels of a volume on an unreachable node are unknown.
             is_ours |= found.name.startswith(f"{options.name}_")
         if path := found.labels.get(PATH_LABEL) or path_by_volume.get(found.name):
-            # Docker never deletes a project's folders.
+            # The volume stands for a folder of the project, which Docker would keep too.
             if is_ours and not services:
                 click.echo(f"Keeping volume {found.name}, which stores {path}", err=True)
         elif is_attached or (is_ours and (is_declared or takes_all)):

@@ -64,7 +64,7 @@ def import_files(
         for constraints, together in group_by_place(stack, imports, planned, others).items():
             _fill(client, _write_spec(stack.name, together, constraints), together, on_start)
     except (SwarmError, KeyboardInterrupt):
-        with suppress(SwarmError):  # The marks stay then.
+        with suppress(SwarmError):  # If this fails too, the marks still stop deployments.
             _discard(client, stack.name, token_by_name)
         raise
     for mark in marks:
@@ -101,7 +101,7 @@ def group_by_place(
     existing: Sequence[api.Volume],
 ) -> dict[tuple[str, ...], list[Import]]:
     """Map placement constraints to the imports that need them."""
-    # Tasks of global services come first, so that the others replace them.
+    # The last task decides. Global tasks come first, because they run on every node anyway.
     ordered = sorted(planned, key=lambda task: bool(task.slot))
     groups: dict[tuple[str, ...], list[Import]] = {}
     for one in imports:

@@ -27,7 +27,7 @@ def send_tree(
     top = Path(source).resolve()
     if not top.exists():
         return
-    # The archive only describes files. It remembers them to find hard links.
+    # Nothing is written to this archive. It builds the headers, and recognizes hard links.
     with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
         try:
             before = stamp_tree(source)

@@ -34,7 +34,7 @@ _PERIOD_MIN_S = 1.0
 _WARM_UP_PERIODS = 2
 # A new task is measured this often in each of its first periods, as it may not survive two samples.
 _PROBES_PER_PERIOD = 5
-# A task that fails sooner than this may never have served, unless it has passed its health check.
+# A task that fails sooner may have used the CPU only to start, unless it passed a health check.
 _START_PERIODS = 2 / 3
 # A load within this fraction of the target changes nothing.
 _TOLERANCE = 0.1

@@ -27,7 +27,7 @@ def warn_of_host_gateway(view: View, spec: api.ServiceSpec) -> Iterator[str]:
 
 
 def warn_of_memory_volumes(view: View, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:
-    """Yield a warning for each tmpfs volume that several services mount. It ties no task."""
+    """Yield a warning for each tmpfs volume that services on different nodes may mount."""
     users_by_volume: dict[str, dict[str, api.ServiceSpec]] = {}
     for spec in specs:
         for mount in filter(is_named_volume, spec.task.container.mounts):
