@@ -15,6 +15,8 @@ from swarm.compose.short_forms import port_mappings, split_port_range, volume_ma
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping
 from swarm.model.volumes import binds_folder
 
+# This prefix makes a service's image the additional context of a build.
+SERVICE_CONTEXT = "service:"
 _Form = Callable[[Node], Node]
 
 
@@ -62,8 +64,11 @@ class _Paths:
         return self.make_absolute(node)
 
     def build_context(self, node: Node) -> Node:
-        """Resolve the path of a build context, unless it is a URL."""
-        return node if isinstance(node, Scalar) and is_url(node.text) else self.make_absolute(node)
+        """Resolve the path of a build context, unless it is a URL or names a service."""
+        text = node.text if isinstance(node, Scalar) else ""
+        return (
+            node if is_url(text) or text.startswith(SERVICE_CONTEXT) else self.make_absolute(node)
+        )
 
 
 def is_url(path: str) -> bool:
@@ -220,7 +225,7 @@ def _build_form(paths: _Paths) -> _Form:
         "context": paths.build_context,
         "args": _as_pairs,
         "labels": _as_pairs,
-        "additional_contexts": _as_pairs,
+        "additional_contexts": lambda node: _map_entries(paths.build_context)(_as_pairs(node)),
         "ssh": _as_pairs,
         "extra_hosts": _expand_hosts,
         "secrets": _expand_sources,

@@ -306,6 +306,7 @@ class Loader:
             folder=folder,
             tree=_with_sections(tree, {"services": services, **sections}),
             services=services,
+            all_services=every,
             environment=variables,
             dialect=self._dialect,
             contents=contents,

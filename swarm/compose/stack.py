@@ -11,7 +11,7 @@ from swarm.compose import unsupported, workflow
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
-from swarm.compose.forms import is_url
+from swarm.compose.forms import SERVICE_CONTEXT, is_url
 from swarm.compose.mounts import apply_volumes_from
 from swarm.compose.names import Names
 from swarm.compose.networks import parse_networks
@@ -23,6 +23,7 @@ from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
 from swarm.model.project_files import move_path
+from swarm.model.reference import IMAGE_CONTEXT
 from swarm.model.stacks import short_name
 from swarm.model.volumes import is_inside
 
@@ -52,6 +53,10 @@ class Build:
     platform: str
     # The content of each build secret, by the id under which the Dockerfile mounts it.
     secrets: dict[str, bytes] = field(repr=False)
+    # Maps the name of each additional context to a folder or to `docker-image://NAME`.
+    contexts: dict[str, str]
+    # The builds of the services that these contexts name.
+    needs: list[Build]
     place: Place
     # A lazy build runs only if its inputs have changed, in spite of `no_cache` and `pull`. It keeps
     # an image that `compose build --build-arg` has made from the same files.
@@ -201,8 +206,14 @@ def _awaited_services(services: dict[str, Mapping]) -> set[str]:
 
 
 def _parse_build(
-    key: str, node: Mapping, project: Project, stack: str, notes: list[Note]
+    key: str,
+    node: Mapping,
+    project: Project,
+    stack: str,
+    notes: list[Note],
+    chain: tuple[str, ...] = (),
 ) -> Build | None:
+    """Return a service's build. `chain` names the services whose builds wait for this one."""
     written = node.get("build")
     if not isinstance(written, Mapping):
         return None
@@ -215,6 +226,17 @@ def _parse_build(
                 arguments[name] = project.environment[name]
         elif isinstance(value, Scalar):
             arguments[name] = value.text
+    contexts, needs = fields.text_map("additional_contexts"), list[Build]()
+    for name, value in contexts.items():
+        if value.startswith(SERVICE_CONTEXT):
+            other, waiting = value.removeprefix(SERVICE_CONTEXT), (*chain, key)
+            if other in waiting:
+                raise fields.error("additional_contexts", f"leads back to {other} in a circle")
+            service = project.all_services.get(other, Mapping({}, node.place))
+            if not (needed := _parse_build(other, service, project, stack, notes, waiting)):
+                raise fields.error("additional_contexts", f"names {value}, which has no build")
+            needs.append(needed)
+            contexts[name] = IMAGE_CONTEXT + needed.image
     build = Build(
         service=key,
         image=image_of(key, node, stack),
@@ -225,10 +247,13 @@ def _parse_build(
         arguments=arguments,
         labels=fields.text_map("labels"),
         tags=fields.text_list("tags"),
-        no_cache=bool(fields.boolean("no_cache")),
+        # Docker's API can't skip the cache for single stages.
+        no_cache=any([fields.boolean("no_cache"), fields.text_list("no_cache_filter")]),
         pull=bool(fields.boolean("pull")),
         platform=Fields(node, f"services.{key}").text("platform"),
         secrets=build_secrets(fields, project),
+        contexts=contexts,
+        needs=needs,
         place=written.place,
     )
     if build.dockerfile and build.inline:

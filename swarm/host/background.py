@@ -72,6 +72,12 @@ async def stream_until(
             await cancel_and_wait(end, coming)
 
 
+async def prepend(first: _Row, rest: AsyncIterator[_Row]) -> AsyncIterator[_Row]:
+    yield first
+    async for item in rest:
+        yield item
+
+
 async def cooperative_iter(
     rows: Iterable[_Row], per_turn: int = _ROWS_PER_TURN
 ) -> AsyncIterator[_Row]:

@@ -7,48 +7,63 @@ import posixpath
 import re
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import accumulate
 
-from swarm.images.dockerfile import Instruction, split_words
-from swarm.images.dockerignore import BadPattern, Ignore
+from swarm.images.dockerfile import Instruction, sources_of, split_words
+from swarm.images.dockerignore import to_regex
+from swarm.model.reference import image_key
 
-_EVERYTHING = "**"
-# Variables and escapes are left to the builder. An ignore pattern gives "!" and "#" a meaning.
-_UNCLEAR_PATH = re.compile(r"[$\\`\n]|^[!#\s]|\s$")
+# Variables, escapes and wildcards across folders are left to the builder.
+_UNCLEAR_PATH = re.compile(r"[$\\`]|\*\*")
 
 
 class ContextSources:
-    """The paths that the COPY, ADD and `RUN --mount` instructions of a Dockerfile name."""
+    """Matches names in a context against the paths that a build reads, which may have wildcards."""
 
-    def __init__(self, instructions: Iterable[Instruction]) -> None:
-        patterns = [_to_pattern(path) for one in instructions for path in _list_sources(one)]
-        try:
-            self._paths = Ignore("\n".join(patterns))
-            self._top_folders = Ignore("\n".join(path.partition("/")[0] for path in patterns))
-        except BadPattern:
-            self._paths = self._top_folders = Ignore(_EVERYTHING)
+    def __init__(self, paths: Iterable[str]) -> None:
+        cleaned = [posixpath.normpath(f"/{path}").lstrip("/") for path in paths]
+        self._inside, self._on_the_way = re.compile(".*", re.DOTALL), re.compile("")
+        if all(cleaned) and not any(map(_UNCLEAR_PATH.search, cleaned)):
+            ways = (way for path in cleaned for way in accumulate(path.split("/"), posixpath.join))
+            with suppress(re.error):
+                self._inside, self._on_the_way = (
+                    re.compile(f"({'|'.join(map(to_regex, cleaned))})(/.*)?", re.DOTALL),
+                    re.compile("|".join(map(to_regex, ways))),
+                )
 
-    def includes(self, path: str) -> bool:
-        """Return True if `path`, relative to the context, is a source or lies inside one."""
-        return self._paths.matches(path)
+    def includes(self, name: str) -> bool:
+        """Return True if `name` is one of the paths or lies inside one."""
+        return self._inside.fullmatch(name) is not None
 
-    def may_follow(self, link: str) -> bool:
-        """Return True if the builder may follow this symbolic link to any other file."""
-        return self._top_folders.matches(link)
+    def leads_to(self, name: str) -> bool:
+        """Return True if `name` is one of the paths or a parent of one."""
+        return self._on_the_way.fullmatch(name) is not None
 
 
-def _list_sources(one: Instruction) -> list[str]:
+def list_sources(instructions: Iterable[Instruction], context: str = "") -> list[str]:
+    """Return the paths that a Dockerfile reads from an additional context, or from the main one."""
+    return [path for one in instructions for path in _list_sources(one, context)]
+
+
+def _list_sources(one: Instruction, context: str) -> list[str]:
+    def is_context(name: str) -> bool:
+        return image_key(name.lower()) == image_key(context.lower())
+
     if one.keyword == "ONBUILD":
         return ["."]  # A later stage may run its trigger.
     flags, arguments = one.split_flags()
+    if one.keyword == "FROM":
+        base = "".join(split_words(arguments)[:1])
+        return ["."] if context and ("$" in base or is_context(base)) else []
     if one.keyword == "RUN":
         mounts = (_parse_mount(flag) for flag in flags if flag.startswith("--mount="))
         return [
             mount.get("source", mount.get("src", "."))
             for mount in mounts
-            if mount.get("type", "bind") not in ("cache", "secret", "ssh", "tmpfs")
-            and not mount.get("from")
+            if is_context(mount.get("from", ""))
+            and (context or mount.get("type", "bind") not in ("cache", "secret", "ssh", "tmpfs"))
         ]
-    if one.keyword not in ("COPY", "ADD") or any(flag.startswith("--from=") for flag in flags):
+    if one.keyword not in ("COPY", "ADD") or not is_context("".join(sources_of(one, {}))):
         return []
     with suppress(ValueError):
         if arguments.startswith("["):
@@ -59,8 +74,3 @@ def _list_sources(one: Instruction) -> list[str]:
 def _parse_mount(flag: str) -> dict[str, str]:
     options = "".join(split_words(flag)).removeprefix("--mount=").split(",")
     return {name.lower(): value for name, _, value in (each.partition("=") for each in options)}
-
-
-def _to_pattern(source: str) -> str:
-    path = posixpath.normpath(f"/{source}").lstrip("/")
-    return _EVERYTHING if not path or _UNCLEAR_PATH.search(path) else path

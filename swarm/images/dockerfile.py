@@ -41,8 +41,8 @@ _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
 _HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(?P<quote>['"]?)(?P<name>[\w.-]+)(?P=quote)""")
 # Matches one shell word, which may contain spaces inside quotes.
 _WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|\S)+""")
-# Matches $A, ${A}, ${A:-word} and ${A:+word}. The word may contain further ${...} forms.
-_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+])((?:\{[^{}]*\}|[^{}])*))?\}|(\w+))")
+# Matches $A, ${A}, ${A:-word}, ${A:+word} and ${A:?word}. The word may contain further such forms.
+_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+?])((?:\{[^{}]*\}|[^{}])*))?\}|(\w+))")
 _FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)")
 
 
@@ -139,24 +139,6 @@ def global_arguments(
             default = expand(default, values) if equals else values.get(name, "")
             values[name] = build_args.get(name, default)
     return values
-
-
-def base_images(
-    instructions: list[Instruction],
-    build_args: Mapping[str, str],
-    automatic: Mapping[str, str] | None = None,
-) -> list[str]:
-    """Return the distinct images that FROM, COPY and RUN use, excluding build stages."""
-    values = global_arguments(instructions, build_args, automatic or {})
-    stages: set[str] = {"scratch"}
-    found: dict[str, None] = {}
-    for one in instructions:
-        for source in sources_of(one, values):
-            if source.lower() not in stages and not source.isdecimal():
-                found[source] = None
-        if one.keyword == "FROM":
-            stages.update(split_words(one.split_flags()[1].lower())[2:])
-    return list(found)
 
 
 def unused_stages(

@@ -20,6 +20,7 @@ class BadPattern(ValueError):  # noqa: N818
 class _Pattern:
     regex: re.Pattern[str]
     is_negated: bool
+    literal_start: str  # the text before the first wildcard
 
 
 class Ignore:
@@ -35,15 +36,15 @@ class Ignore:
             if pattern in ("", "."):
                 continue
             try:
-                regex = re.compile(_to_regex(pattern))
+                regex = re.compile(to_regex(pattern), re.DOTALL)
             except (re.error, IndexError):
                 raise BadPattern(f"{number}: syntax error in pattern: {line.strip()}") from None
-            self._patterns.append(_Pattern(regex, is_negated))
+            self._patterns.append(_Pattern(regex, is_negated, re.split(r"[*?[\\]", pattern)[0]))
 
-    @property
-    def has_exceptions(self) -> bool:
-        """True if any pattern starts with `!`, which can re-include an ignored file."""
-        return any(pattern.is_negated for pattern in self._patterns)
+    def may_include_below(self, folder: str) -> bool:
+        """Return True if a pattern with `!` could match a path in this ignored folder."""
+        starts = (pattern.literal_start for pattern in self._patterns if pattern.is_negated)
+        return any(start.startswith(f"{folder}/") or folder.startswith(start) for start in starts)
 
     def matches(self, path: str) -> bool:
         """Return True if `path`, relative to the build context, is ignored."""
@@ -56,7 +57,8 @@ class Ignore:
         return ignored
 
 
-def _to_regex(pattern: str) -> str:
+def to_regex(pattern: str) -> str:
+    """Translate a pattern. Raise re.error or IndexError if it is invalid."""
     out = ""
     at = 0
     while at < len(pattern):

@@ -1,21 +1,18 @@
-"""Rewrites newer Dockerfile syntax so that older builders can parse it.
+"""Rewrites newer Dockerfile syntax for Docker 20.10, and finds what older engines would misread.
 
-Debian 12 ships Docker 20.10 and buildah 1.28. They don't support here-documents or `COPY --link`,
-and they accept only some forms of `RUN --mount`.
+Debian 12 ships Docker 20.10. It lacks here-documents, `COPY --link` and variables in flags.
 
 Source: docs.docker.com/reference/dockerfile, "Here-Documents" and "COPY --link".
 """
 
 from __future__ import annotations
 
-import hashlib
 import re
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from swarm.images.dockerfile import (
-    DockerfileError,
     Instruction,
     global_arguments,
     parse,
@@ -27,35 +24,33 @@ from swarm.images.variables import Variables
 
 _OFFICIAL_SYNTAX = re.compile(r"(docker\.io/)?docker/dockerfile(-upstream)?([:@].*)?")
 _SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
-# These flags are optimizations, so it is safe to drop them. `--link` lets BuildKit reuse a layer on
-# a different base image, and `--start-interval` makes the first health checks more frequent.
-_OPTIONAL_FLAGS = ("--link", "--start-interval")
-# Matches the flags that Docker 20.10 and buildah 1.28 can parse, or that are rewritten for them.
+# Docker 23 is the first version with here-documents and `COPY --link`.
+NEW_SYNTAX_API_VERSION = (1, 42)
+# A rewritten `COPY <<END` reads from the additional context with this name.
+HEREDOCS = "here-documents"
+# Matches the flags that Docker 20.10 can parse, or that are rewritten for it.
 _KNOWN_FLAG = re.compile(
-    r"--(platform|from|chown|link|mount|interval|timeout|retries|start-\w+)(=.*)?|--chmod=[0-7]+"
+    r"--(platform|from|chown|chmod|link|mount|interval|timeout|retries|start-period)(=.*)?"
 )
-# Maps `--mount` options that buildah 1.28 rejects or crashes on to replacements that it accepts.
-_OLDER_OPTIONS = {"required": "required=true", "sharing=private": "sharing=locked"}
-# Matches instructions that Docker 20.10 misinterprets without an error: a non-octal `--chmod`, and
-# ADD with a Git URL. A Dockerfile that has one must keep its `# syntax=` directive.
-_MISREAD = re.compile(r"(COPY|ADD) (--\S+ )*--chmod=(?![0-7]+ )|ADD .*(git@|\.git[# ])")
-# Matches the error messages that BuildKit and buildah print for unsupported syntax.
+# Before these versions of its API, Docker accepts such an instruction but builds something else.
+_API_VERSION_BY_MISREAD = {
+    re.compile(r"RUN (--\S+\s+)*--mount=\S*\$"): (1, 42),
+    re.compile(r"ADD .*(git@|git://|://\S*\.git[#\s\"])"): (1, 44),
+    re.compile(r"(COPY|ADD) (--\S+\s+)*--chmod=(?![\"']?[0-7]+[\"']?\s)"): (1, 48),
+}
+# Matches BuildKit's errors for syntax that a later version may know.
 _UNKNOWN_SYNTAX = re.compile(
-    r"unknown (instruction|flag)|only supports the --|\"/?<<|unexpected key"
-    r"|must be an absolute path|secret should have syntax|parsing chmod",
+    r"unknown (instruction|flag)|unexpected key|unsupported modifier|missing ':' in substitution"
+    r"|requested experimental feature|not supported by build server|requires the labs channel",
     re.IGNORECASE,
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Downgraded:
-    """A Dockerfile rewritten in older syntax, with its line numbers preserved.
-
-    If `files` isn't empty, the builder needs an image named `files_image` that contains them.
-    """
+    """A Dockerfile in older syntax with the same line numbers, and the files of `HEREDOCS`."""
 
     text: str
-    files_image: str = ""
     files: dict[str, str] = field(default_factory=dict[str, str])
 
 
@@ -65,25 +60,17 @@ def downgrade(
     automatic: Mapping[str, str] | None = None,
     *,
     target: str = "",
-    pull: bool = False,
 ) -> Downgraded:
-    """Return a Dockerfile that builds the same image with older syntax.
+    """Return a Dockerfile that builds the same image on Docker 20.10, or raise DockerfileError.
 
-    `COPY <<END` is rewritten to copy from a local helper image. It is left unchanged if it uses a
-    variable whose value is unknown, or if `pull` is set, since the helper image can't be pulled. An
-    invalid Dockerfile is returned unchanged, so that the builder reports the error.
+    An instruction is left unchanged if it uses a variable whose value is unknown.
 
-    An older builder refuses unknown flags even in a stage that it skips. So instructions with such
-    flags are left out if the stage `target` doesn't need them.
+    Docker refuses unknown flags even in a stage that it skips. So instructions with such flags are
+    left out if the stage `target` doesn't need them.
     """
-    try:
-        instructions = parse(text)
-    except DockerfileError:
-        return Downgraded(text)
+    instructions = parse(text)
     automatic = automatic or {}
-    files = {} if pull else _inline_files(instructions, Variables(build_args, automatic))
-    # The reserved domain .invalid never resolves, so this name can't refer to a real registry.
-    image = f"heredocs.invalid/files:{hashlib.sha256(ascii(files).encode()).hexdigest()[:32]}"
+    files = _inline_files(instructions, Variables(build_args, automatic))
     original = split_lines(text)
     lines = list(original)
     variables = Variables(build_args, automatic)
@@ -95,11 +82,22 @@ def downgrade(
         variables.apply(one)
         if one.line in unused and not all(map(_KNOWN_FLAG.fullmatch, one.split_flags()[0])):
             lines[one.line - 1 : one.last_line] = [""] * (one.last_line - one.line + 1)
-        elif older := _older_form(one, variables, image, files):
+        elif older := _older_form(one, variables, files):
             lines[one.line - 1 : one.last_line] = [older] + [""] * (one.last_line - one.line)
-    if _OFFICIAL_SYNTAX.fullmatch(syntax_image(text)) and not any(map(_MISREAD.match, lines)):
-        _remove_syntax_line(lines)
-    return Downgraded(text if lines == original else "\n".join(lines) + "\n", image, files)
+    return Downgraded(text if lines == original else "\n".join(lines) + "\n", files)
+
+
+def find_misread(
+    instructions: list[Instruction], api_version: tuple[int, ...]
+) -> Instruction | None:
+    """Return the first instruction from which this version of Docker would build another image."""
+    patterns = [one for one, since in _API_VERSION_BY_MISREAD.items() if api_version < since]
+    for one in instructions:
+        written = f"{one.keyword} {one.rest}".removeprefix("ONBUILD ")
+        has_heredoc = one.heredocs and api_version < NEW_SYNTAX_API_VERSION
+        if has_heredoc or any(pattern.match(written) for pattern in patterns):
+            return one
+    return None
 
 
 def is_unknown_syntax(error: str) -> bool:
@@ -107,16 +105,18 @@ def is_unknown_syntax(error: str) -> bool:
     return _UNKNOWN_SYNTAX.search(error) is not None
 
 
-def _remove_syntax_line(lines: list[str]) -> None:
-    """Remove the `# syntax=` directive without changing the line numbers of instructions.
+def without_official_syntax(text: str) -> str:
+    """Remove `# syntax=docker/dockerfile`, so that the engine uses its own copy of that parser.
 
-    A blank line is added after the leading comments to compensate. It can't go in the directive's
+    A blank line after the leading comments keeps the line numbers. It can't go in the directive's
     place, because parsers ignore any directives that follow a blank line.
     """
-    at = next(at for at, line in enumerate(lines) if _SYNTAX_LINE.match(line.strip()))
-    del lines[at]
-    end = next(at for at, line in enumerate(lines) if not line.strip().startswith("#"))
-    lines.insert(end, "")
+    if not _OFFICIAL_SYNTAX.fullmatch(syntax_image(text)):
+        return text
+    lines = split_lines(text)
+    del lines[next(at for at, line in enumerate(lines) if _SYNTAX_LINE.match(line.strip()))]
+    lines.insert(next(at for at, line in enumerate(lines) if not line.strip().startswith("#")), "")
+    return "\n".join(lines) + "\n"
 
 
 def _inline_files(instructions: list[Instruction], variables: Variables) -> dict[str, str]:
@@ -134,15 +134,13 @@ def _inline_files(instructions: list[Instruction], variables: Variables) -> dict
     return files
 
 
-def _older_form(
-    one: Instruction, variables: Variables, files_image: str, files: Mapping[str, str]
-) -> str:
+def _older_form(one: Instruction, variables: Variables, files: Mapping[str, str]) -> str:
     """Rewrite an instruction as one line of older syntax. Return "" to leave it unchanged."""
+    if one.keyword not in ("RUN", "COPY", "ADD"):
+        return ""
     flags, arguments = one.split_flags()
-    kept = [_older_flag(f, variables) for f in flags if f.partition("=")[0] not in _OPTIONAL_FLAGS]
-    if one.keyword == "FROM":
-        older = [*kept, *_lower_stage_names(arguments, variables)]
-        return " ".join(["FROM", *older]) if older != one.rest.split() else ""
+    # With its classic image store, a current Docker ignores `--link` too.
+    kept = [_expand_flag(flag, variables) for flag in flags if flag.partition("=")[0] != "--link"]
     if not one.heredocs:
         return " ".join([one.keyword, *kept, arguments]) if kept != flags else ""
     if one.keyword == "RUN":
@@ -151,37 +149,15 @@ def _older_form(
     *written, target = arguments.split()
     if len(written) != len(sources) or not all(source in files for source in sources):
         return ""
-    return " ".join(["COPY", f"--from={files_image}", *kept, *sources, target])
+    return " ".join(["COPY", f"--from={HEREDOCS}", *kept, *sources, target])
 
 
-def _lower_stage_names(arguments: str, variables: Variables) -> list[str]:
-    """Split the arguments of `FROM base AS name` into words, and lowercase any stage names.
-
-    BuildKit ignores the case of stage names, but other builders don't.
-    """
-    words = arguments.split()
-    return [
-        word.lower() if at == 2 or (at == 0 and variables.is_stage(word)) else word
-        for at, word in enumerate(words)
-    ]
-
-
-def _older_flag(flag: str, variables: Variables) -> str:
-    """Rewrite a flag or a `--mount` option in a form that older builders accept."""
-    key, equals, value = flag.partition("=")
-    if re.search(r"[\"']", flag):
+def _expand_flag(flag: str, variables: Variables) -> str:
+    """Expand the variables in `--mount` or `--chmod`, unless that would change how it is split."""
+    known = variables.expand(flag) if flag.startswith(("--mount=", "--chmod=")) else None
+    if known is None or re.search(r"[\s']", known) or known.count(",") != flag.count(","):
         return flag
-    if key == "--mount":
-        options = [_older_flag(option, variables) for option in value.split(",")]
-        kinds = [option for option in options if option.startswith("type=")] or ["type=bind"]
-        return "--mount=" + ",".join([*kinds, *(o for o in options if o not in kinds)])
-    if key in ("from", "--from") and variables.is_stage(value):
-        return flag.lower()
-    is_path = key in ("target", "dst", "destination")
-    known = variables.absolute_path(value) if is_path else variables.expand(value)
-    # A comma or space in a variable's value would change how the flag is split.
-    older = f"{key}{equals}{known}" if known and not re.search(r"[,\s]", known) else flag
-    return _OLDER_OPTIONS.get(older, older)
+    return known
 
 
 def _script(one: Instruction) -> str:

@@ -25,7 +25,7 @@ from swarm.images.room import check_more
 from swarm.model import reference as references
 from swarm.model.architectures import go_architecture
 from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX
-from swarm.model.manifests import manifests_for
+from swarm.model.manifests import manifests_for, media_type_of
 
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 NAME = "org.opencontainers.image.ref.name"
@@ -62,6 +62,12 @@ class StoredImage:
     @property
     def diff_ids(self) -> list[str]:
         return self.config["rootfs"]["diff_ids"]
+
+    @property
+    def platform(self) -> str:
+        """The image's platform, written OS/ARCHITECTURE[/VARIANT]."""
+        parts = (self.config.get(key) for key in ("os", "architecture", "variant"))
+        return "/".join(str(part) for part in parts if part)
 
 
 class Layout:
@@ -141,12 +147,13 @@ class Layout:
         fresh = path.with_suffix(f".{os.getpid()}.{threading.get_ident()}")
         replace_file(path, pieces, fresh)
 
-    def adopt_partial(self, digest: str) -> None:
+    def adopt_partial(self, digest: str, partial: Path | None = None) -> None:
         """Verify a fully downloaded blob, sync it, and move it into the blob store.
 
-        Raise ImageDamaged if its digest is wrong, or OSError for a disk error.
+        Its file is `partial`, or else its `partial_path`. Raise ImageDamaged if its digest is
+        wrong, or OSError for a disk error.
         """
-        partial = self.partial_path(digest)
+        partial = partial or self.partial_path(digest)
         with partial.open("rb") as file:
             found = f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
             if found != digest:
@@ -279,12 +286,16 @@ class Layout:
                 return descriptor
         return None
 
-    def read_image(self, descriptor: Descriptor) -> StoredImage:
-        """Read an image's manifest and configuration.
+    def describe_manifest(self, digest: str) -> Descriptor:
+        kind, size = media_type_of(self.read_json(digest)), self.blob_path(digest).stat().st_size
+        return {"digest": digest, "mediaType": kind, "size": size}
+
+    def read_image(self, descriptor: Descriptor, architecture: str = "") -> StoredImage:
+        """Read an image's manifest and configuration, by default for this machine's architecture.
 
         Raise ImageDamaged if either is missing or the image doesn't support this platform.
         """
-        manifest, digest = self._read_manifest(descriptor)
+        manifest, digest = self._read_manifest(descriptor, architecture)
         config = self.read_json(manifest["config"]["digest"])
         layers = tuple(layer["digest"] for layer in manifest["layers"])
         if len(layers) != len(config["rootfs"]["diff_ids"]):
@@ -297,11 +308,13 @@ class Layout:
             self.blob_path(diff_id)
         return StoredImage(digest, manifest["config"]["digest"], config, layers)
 
-    def _read_manifest(self, descriptor: Descriptor) -> tuple[dict[str, Any], str]:
+    def _read_manifest(
+        self, descriptor: Descriptor, architecture: str = ""
+    ) -> tuple[dict[str, Any], str]:
         content = self.read_json(descriptor["digest"], MANIFEST_BYTES_MAX)
         if "manifests" not in content:
             return content, descriptor["digest"]
-        machine = go_architecture(platform.machine())
+        machine = architecture or go_architecture(platform.machine())
         if digests := manifests_for(content, machine):
             return self.read_json(digests[0], MANIFEST_BYTES_MAX), digests[0]
         raise ImageDamaged(f"image {descriptor['digest']} has no version for linux/{machine}")

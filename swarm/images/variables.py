@@ -1,11 +1,10 @@
-"""Tracks the values that ARG, ENV and WORKDIR set in a Dockerfile, without running a build.
+"""Tracks the values that ARG and ENV set in a Dockerfile, without running a build.
 
 A variable that the Dockerfile doesn't set is unknown, because the base image may set it.
 """
 
 from __future__ import annotations
 
-import posixpath
 import re
 from collections.abc import Mapping
 
@@ -13,8 +12,6 @@ from swarm.images.dockerfile import Instruction, expand, split_words
 
 # Matches a backslash escape, a variable reference, or a `${...}` form that we can't expand.
 _SPECIAL = re.compile(r"\\.|\$\{(\w+)(?::[-+][^}$\\]*)?\}|\$(\w+)|\$\{", re.DOTALL)
-# The working directory is stored among the variables, under a name that no variable can have.
-_WORKDIR = "/"
 
 
 class Variables:
@@ -25,7 +22,7 @@ class Variables:
         self._values_by_stage: dict[str, dict[str, str]] = {}
 
     def apply(self, one: Instruction) -> None:
-        """Update the variables and WORKDIR. Call this on each instruction in turn."""
+        """Update the variables. Call this on each instruction in turn."""
         if one.keyword == "FROM":
             words = one.split_flags()[1].lower().split() or [""]
             self._values = dict(self._values_by_stage.get(words[0], {}))
@@ -34,8 +31,6 @@ class Variables:
         elif one.keyword in ("ARG", "ENV"):
             for name, value in self._assignments(one).items():
                 self._set(name, value)
-        elif one.keyword == "WORKDIR":
-            self._set(_WORKDIR, self.absolute_path(one.rest.strip('"')))
 
     def expand(self, text: str) -> str | None:
         """Expand the variables in `text`.
@@ -47,18 +42,6 @@ class Variables:
             if match[0] != "\\$" and (match[1] or match[2]) not in self._values:
                 return None
         return "$".join(expand(part, self._values) for part in text.split("\\$"))
-
-    def is_stage(self, name: str) -> bool:
-        return name.lower() in self._values_by_stage
-
-    def absolute_path(self, text: str) -> str | None:
-        """Expand the variables in a path, and resolve it against the current WORKDIR.
-
-        Return None if the result depends on an unknown variable or an unknown working directory.
-        """
-        path = self.expand(text)
-        joined = "" if path is None else posixpath.join(self._values.get(_WORKDIR, ""), path)
-        return posixpath.normpath(joined) if joined.startswith("/") else None
 
     def _set(self, name: str, value: str | None) -> None:
         self._values.pop(name, None)

@@ -45,7 +45,7 @@ _RESOLVE_S = 30.0
 
 
 class Upload(Generic[Request]):
-    """A request stream that ends as soon as the node responds, for example with a rejection."""
+    """A request stream. During `watch_call`, it ends as soon as the node responds or refuses."""
 
     def __init__(self, requests: AsyncIterator[Request]) -> None:
         self._requests = aiter(requests)

@@ -171,8 +171,8 @@ ROUTES_MAX = 100
 DOCKERFILE_BYTES_MAX = 8 << 20
 # A build context is capped because the Engine API stores it in a temporary file during the build.
 BUILD_CONTEXT_BYTES_MAX = 16 << 30
-# Build secrets are passed to buildah in environment variables, which Linux limits to 128 KiB each.
-BUILD_SECRET_BYTES_MAX = 100 << 10
+# BuildKit keeps an entry in memory for each file of a context.
+BUILD_CONTEXT_ENTRIES_MAX = 2_000_000
 # A step that prints faster than this has to wait, so that its output doesn't keep the node busy.
 BUILD_OUTPUT_BYTES_PER_S = 4 << 20
 # With a builder's cache, several versions of a context can give the same image.
@@ -376,6 +376,7 @@ FROM_USER = FieldLimits(
     list_items={
         # A manager compares each of these with all services or all images.
         "BuildSettings.names": 100,
+        "BuildSettings.contexts": 100,
         "PruneBackupsRequest.series": 100,
         "BuildSettings.bases": IMAGE_NAMES_MAX,
         "SaveImageRequest.references": IMAGE_NAMES_MAX,

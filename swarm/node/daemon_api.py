@@ -149,6 +149,7 @@ class DaemonApi(DaemonServicer):
             error=identity.problem,
             pid=os.getpid(),
             insecure_registries=identity.config.insecure_registry,
+            queries_build_contexts=True,
         )
         if not identity.exists:
             return info

@@ -16,7 +16,7 @@ from swarm.model.reference import is_demo
 from swarm.model.units import human_size, truncate_id
 from swarm.worker.core import cleanup, disk_items, events
 from swarm.worker.core.task import TaskStateMachine
-from swarm.worker.images.builders import image_engine
+from swarm.worker.images.engine import image_engine
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.probe import PROBE_REFERENCE
 from swarm.worker.runtime.port import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
@@ -106,7 +106,7 @@ class DiskSpace:
         if request.caches:
             freed += await self._images.store.prune()
             freed += await self._runtime.images.prune(every=request.all)
-            freed += await self._images.builder.prune(every=request.all)
+            freed += await self._images.builder.prune()
         if self._engine:
             images = await self._list_images()
             leftovers = cleanup.choose_engine_leftovers(images, pulled=request.all)
@@ -134,7 +134,7 @@ class DiskSpace:
         images: list[LocalImage] = []
         answer = api.ReleaseImagesResponse()
         with _log_failure("the build cache"):
-            freed = await self._images.builder.prune(every=True)
+            freed = await self._images.builder.prune()
             report(["the build cache"] if freed else [], freed)
         with _log_failure("images"):
             images = await self._list_images()

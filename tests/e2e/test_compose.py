@@ -17,7 +17,7 @@ from tests.support.cluster import Cluster, on_oci
 from tests.support.needs import needs
 from tests.support.waiting import until
 
-pytestmark = [on_oci, needs("buildah")]
+pytestmark = [on_oci, needs("dockerd")]
 
 # Every file can use `<<: *demo`.
 HEAD = "x-demo: &demo {image: swarm/demo, init: true}\n"

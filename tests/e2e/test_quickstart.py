@@ -5,7 +5,7 @@ from tests.support.needs import OCI, needs
 from tests.support.quickstart import follow_hints, follow_readme, run_quickstart
 
 
-@needs(*OCI, "buildah")
+@needs(*OCI, "dockerd")
 def test_quickstart_and_compose_step_work_as_typed(clusters: Clusters) -> None:
     cluster = clusters.folder()
     output = run_quickstart(cluster, "oci")

@@ -14,7 +14,7 @@ from tests.support.needs import needs
 from tests.support.shop import copy_shop, count_sold, load_shop_images, read_title, send_customers
 from tests.support.waiting import until
 
-pytestmark = [needs("buildah", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
+pytestmark = [needs("dockerd", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
 
 STACK_DEPLOY = "stack deploy -q --detach=false -c {folder}/compose.yaml shop"
 APP = {"shop_migrate", "shop_web"}

@@ -18,7 +18,7 @@ from tests.support.volumes.s3 import target_command
 from tests.support.waiting import until
 
 pytestmark = [
-    needs("buildah", "postgresql", "python3-psycopg2", *TRANSFERS),
+    needs("dockerd", "postgresql", "python3-psycopg2", *TRANSFERS),
     pytest.mark.timeout(600),
 ]
 

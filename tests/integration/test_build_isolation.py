@@ -1,76 +1,44 @@
-"""Tests that a Dockerfile can't reach its node through buildah, with a real router."""
+"""Tests that a Dockerfile can't reach its node through the builder, with a real router."""
 
 from __future__ import annotations
 
 import asyncio
-import io
 import secrets
 import shutil
 import subprocess
 import sys
-import tarfile
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from swarm import api
+from swarm.host.background import cancel_and_wait
 from swarm.images import room
 from swarm.model.scale import Scale
+from swarm.worker.builds import private_engine
+from swarm.worker.builds.private_engine import NO_NETWORK_WARNING, PROXY_WARNING
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.state_machine import NetworkCore
-from swarm.worker.images.buildah import NO_NETWORK_WARNING, PROXY_WARNING, BuildahBuilder
-from swarm.worker.images.sandbox import Sandbox
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.router import Router
-from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.oci.root import mount_file_system, unmount
 from swarm.worker.runtime.port import Identity, RuntimeRefused
+from tests.support.builder import Builder, open_builder
 from tests.support.leftovers import network_files_of
 from tests.support.needs import OCI, needs
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = needs(*OCI, "buildah")
-
-
-class Node:
-    """A builder with the base image `base`. It collects the output of its last build."""
-
-    def __init__(self, folder: Path, builder: BuildahBuilder) -> None:
-        self.folder, self.builder = folder, builder
-        self.output = ""
-
-    async def load_base(self) -> None:
-        await write_demo_image(self.folder / "base.tar", "docker.io/library/base:1")
-        await self.builder.load_base("docker.io/library/base:1", self.folder / "base.tar")
-
-    def start_build(self, steps: str, **fields: Any) -> AsyncGenerator[str]:
-        text = f"FROM base:1\n{steps}\n".encode()
-        with tarfile.open(self.folder / "context.tar", "w") as tar:
-            dockerfile, link = tarfile.TarInfo("Dockerfile"), tarfile.TarInfo("root")
-            dockerfile.size = len(text)
-            link.type, link.linkname = tarfile.SYMTYPE, "/"
-            tar.addfile(dockerfile, io.BytesIO(text))
-            tar.addfile(link)
-        settings = api.BuildSettings(bases=["base:1=sha256:loaded"], **fields)
-        return self.builder.build(settings, self.folder / "context.tar", self.folder / "result")
-
-    async def build(self, steps: str, **fields: Any) -> list[str]:
-        self.output = ""
-        async for text in self.start_build(steps, **fields):
-            self.output += text
-        return self.output.splitlines()
+pytestmark = needs(*OCI, "dockerd")
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> Node:
-    node = Node(tmp_path, BuildahBuilder(tmp_path / "builder"))
-    await node.load_base()
-    return node
+async def node(tmp_path: Path) -> AsyncIterator[Builder]:
+    async with open_builder(tmp_path) as builder:
+        yield builder
 
 
 class Network:
@@ -123,19 +91,20 @@ async def serve_marker(host: str) -> tuple[asyncio.Server, str]:
 
 
 async def test_build_has_the_network_of_a_task(network: Network, tmp_path: Path):
-    node = Node(tmp_path, BuildahBuilder(tmp_path / "b", "runc", network.builds.connect_build))
-    await node.load_base()
     machine, outside = await serve_marker(network.router.machine_address)
     loopback, inside = await serve_marker("127.0.0.1")
     steps = f"""
         ADD {outside} /added
         RUN cat /added /etc/resolv.conf; wget -qO- {outside}; wget -qO- {inside}; true
-        ADD {inside} /added
     """
-    async with machine, loopback:
+    async with (
+        machine,
+        loopback,
+        open_builder(tmp_path, None, network.builds.connect_build) as node,
+    ):
+        lines = await node.run_steps(steps)
         with pytest.raises(RuntimeRefused, match="connection refused"):
-            await node.build(steps)
-    lines = node.output.splitlines()
+            await node.run_steps(f"ADD {inside} /added")
     reached = [line for line in lines if line.startswith("reached")]
     assert reached == [f"reached {network.router.machine_address}"] * 2
     assert [line for line in lines if "nameserver" in line] == [f"nameserver {facts.DNS_ADDRESS}"]
@@ -155,9 +124,9 @@ RUN grep CapEff /proc/self/status
 """
 
 
-async def test_step_is_confined_like_a_task(node: Node, monkeypatch: pytest.MonkeyPatch):
+async def test_step_is_confined_like_a_task(node: Builder, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setenv("https_proxy", "http://me:password@proxy.invalid")
-    lines = await node.build(CONFINED)
+    lines = await node.run_steps(CONFINED)
     assert {
         NO_NETWORK_WARNING.strip(),
         PROXY_WARNING.strip(),
@@ -177,29 +146,26 @@ async def test_step_is_confined_like_a_task(node: Node, monkeypatch: pytest.Monk
     assert 0 < int(limits["memory"]) < 2**50
 
 
-async def test_dockerfile_cannot_name_the_nodes_files(node: Node, tmp_path: Path):
+async def test_dockerfile_cannot_name_the_nodes_files(node: Builder, tmp_path: Path):
+    (node.context / "root").symlink_to("/")
     for mount in ("type=bind,source=root", f"type=cache,id=../../..{tmp_path}/made"):
-        # An old buildah follows these paths, so the step is refused. A new one stays inside.
-        with suppress(RuntimeRefused):
-            await node.build(f"RUN --mount={mount},target=/out ls /out")
-        assert "usr" not in node.output.split()
-        assert "COMMIT" in node.output or "at /out is outside the build." in node.output
+        assert "usr" not in await node.run_steps(f"RUN --mount={mount},target=/out ls /out")
     assert not (tmp_path / "made").exists()
-    with pytest.raises(RuntimeRefused, match="no such file"):
-        await node.build(f"COPY --from=docker-archive:{tmp_path}/base.tar /bin /stolen")
+    with pytest.raises(RuntimeRefused, match="is no stage, context or image"):
+        await node.run_steps(f"COPY --from=docker-archive:{tmp_path}/base.tar /bin /stolen")
 
 
-async def test_step_cannot_replace_dev_null(node: Node):
+async def test_step_cannot_replace_dev_null(node: Builder):
     """The link leads to a setting of the step's own namespace, so a failure harms no machine."""
     cache = "--mount=type=cache,id=d,target"
     steps = f"""
         RUN {cache}=/c ln -s /dev /x; ln -s /proc/sys/kernel/domainname /c/null
         RUN {cache}=/x [ -c /dev/null ] && echo safe
-        RUN --mount=type=tmpfs,target=/dev/shm,tmpfs-size=100m fallocate -l 80m /dev/shm/a
+        RUN --mount=type=tmpfs,target=/dev/shm fallocate -l 80m /dev/shm/a
         RUN {cache}=/dev/shm/a true
     """
     with pytest.raises(RuntimeRefused):
-        await node.build(steps)
+        await node.run_steps(steps)
     assert "safe" in node.output.splitlines()
     assert "can't have a mount at /dev/shm/a" in node.output
 
@@ -212,20 +178,35 @@ def list_processes_with(word: str) -> list[Path]:
     return found
 
 
-async def test_cancelled_build_leaves_nothing(node: Node):
+async def test_cancelled_build_leaves_only_its_cache(
+    node: Builder, monkeypatch: pytest.MonkeyPatch
+):
     value, word = secrets.token_hex(8), secrets.token_hex(8)
-    steps = f"ARG TOKEN PATH\nRUN echo =$TOKEN; sleep 600; : {word}"
-    output = node.start_build(steps, build_args={"TOKEN": value, "PATH": "/bin"})
-    async with aclosing(output), asyncio.timeout(WAIT_S):
-        while f"={value}" not in await anext(output):
-            pass
-        assert list_processes_with(word)
-        assert not list_processes_with(value)
-        (job,) = node.builder.folder.glob("jobs/*")
-    assert not list_processes_with(word)
-    assert not [*node.builder.folder.glob("jobs/*"), *node.builder.folder.glob("builds/*")]
-    assert not list_cgroups(job.name)
-    assert not list(node.builder.folder.glob("storage/*/*-containers/*/userdata"))
+    steps = f"ARG TOKEN PATH\nRUN echo cached\nRUN echo =$TOKEN; sleep 600; : {word}"
+    arguments = {"TOKEN": value, "PATH": "/bin"}
+    building = asyncio.create_task(node.run_steps(steps, build_args=arguments))
+    await asyncio.to_thread(until, lambda: f"={value}" in node.output, WAIT_S, "the step runs")
+    assert list_processes_with(word)
+    assert not list_processes_with(value)
+    await cancel_and_wait(building)
+    await asyncio.to_thread(until, lambda: not list_processes_with(word), WAIT_S, "it has ended")
+
+    (place,) = node.images.builder.folder.glob("engines/*/build-*")
+    monkeypatch.setattr(private_engine, "IDLE_S", 0)
+    await node.run_steps("RUN echo once")
+    await asyncio.to_thread(until, lambda: not place.exists(), WAIT_S, "the idle engine is gone")
+    assert not list_cgroups(place.name)
+    assert "once" not in await node.run_steps("RUN echo once")
+
+
+async def test_cache_is_not_trusted_after_a_power_cut(
+    node: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    await node.run_steps("RUN echo ran")
+    await node.images.builder.close()
+    (tmp_path / "boot_id").write_text("another boot")
+    monkeypatch.setattr(private_engine, "_BOOT_ID", tmp_path / "boot_id")
+    assert "ran" in await node.run_steps("RUN echo ran")
 
 
 def list_cgroups(name: str) -> list[Path]:
@@ -235,24 +216,26 @@ def list_cgroups(name: str) -> list[Path]:
 
 CRASHING_AGENT = """
 import asyncio, os, pathlib, sys
-from swarm.worker.images.sandbox import Job, Sandbox
+from swarm.worker.builds.sandbox import open_sandbox
 async def main():
-    job = Job(["sh", "-c", "echo; sleep 600; : " + sys.argv[2]], {"PATH": os.defpath})
-    async with Sandbox(pathlib.Path(sys.argv[1]), "runc").run_job(job) as process:
-        await process.stdout.readline()
+    script = "touch /socket/up; sleep 600; : " + sys.argv[2]
+    async with open_sandbox(pathlib.Path(sys.argv[1]), "runc", script, {}, "") as sandbox:
+        while not (sandbox.sockets / "up").exists():
+            await asyncio.sleep(0.01)
         os._exit(0)
 asyncio.run(main())
 """
 
 
-def test_build_dies_with_its_agent(tmp_path: Path):
-    word = secrets.token_hex(8)
-    subprocess.run([sys.executable, "-c", CRASHING_AGENT, tmp_path, word], check=True)
-    until(lambda: not list_processes_with(word), WAIT_S, "the job has ended")
-    (job,) = tmp_path.glob("jobs/*")
-    asyncio.run(Sandbox(tmp_path, "runc").remove_leftovers())
-    assert not job.exists()
-    assert not list_cgroups(job.name)
+async def test_build_dies_with_its_agent(node: Builder):
+    word, folder = secrets.token_hex(8), node.images.builder.folder / "engines" / "admins"
+    command = [sys.executable, "-c", CRASHING_AGENT, folder, word]
+    await asyncio.to_thread(subprocess.run, command, check=True)
+    until(lambda: not list_processes_with(word), WAIT_S, "the sandbox has ended")
+    (place,) = folder.glob("build-*")
+    await node.images.builder.remove_leftovers()
+    assert not place.exists()
+    assert not list_cgroups(place.name)
 
 
 @pytest.fixture
@@ -263,21 +246,22 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     unmount(disk)
 
 
-async def test_step_that_fills_the_disk_is_stopped(small_disk: Path, tmp_path: Path):
-    node = Node(tmp_path, BuildahBuilder(small_disk))
-    await node.load_base()
+async def test_step_that_fills_the_disk_is_stopped(small_disk: Path):
     fill = "for n in $(seq 100); do head -c 1000000 /dev/zero >/c/$n; done; sleep 600"
-    with pytest.raises(room.NoRoom, match="no room for the build"):
-        await node.build(f"RUN --mount=type=cache,target=/c {fill}")
-    assert shutil.disk_usage(small_disk).used < 1 << 20
+    async with open_builder(small_disk) as node:
+        used_before = shutil.disk_usage(small_disk).used
+        with pytest.raises(room.NoRoom, match="no room for the build"):
+            await node.run_steps(f"RUN --mount=type=cache,target=/c {fill}")
+        assert shutil.disk_usage(small_disk).used - used_before < 1 << 20
 
 
-async def test_step_gets_proxies_and_can_print_long_lines(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+async def test_step_gets_proxies_and_its_output_is_limited(
+    node: Builder, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setenv("HTTPS_PROXY", "http://upper:1")
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     steps = r"RUN echo =$HTTPS_PROXY=$http_proxy=; head -c 2200000 /dev/zero | tr '\0' x; false"
-    with pytest.raises(RuntimeRefused, match="exit status 1"):
-        await node.build(steps)
-    assert "=http://upper:1==\n" + "x" * 2_200_000 in node.output
+    with pytest.raises(RuntimeRefused, match="exit code: 1"):
+        await node.run_steps(steps)
+    assert "=http://upper:1==\n" + "x" * 100_000 in node.output
+    assert "output clipped" in node.output

@@ -386,7 +386,7 @@ def test_a_body_that_makes_no_sense_is_refused(docker: Docker, body: str) -> Non
     assert expected in json.loads(response.read())["message"]
 
 
-@needs(*OCI, "buildah")
+@needs(*OCI, "dockerd")
 def test_docker_build_adds_an_image_to_the_cluster(docker: Docker, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("content")
     (tmp_path / "other").write_text("FROM swarm/demo\nARG A\nCOPY --link file /\nENV B=$A\n")

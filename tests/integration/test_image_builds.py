@@ -1,124 +1,36 @@
-"""Tests that Docker and buildah produce the same files and configuration from a Dockerfile."""
+"""Tests for builds on a private engine, and on the engine of the runtime docker."""
 
 from __future__ import annotations
 
 import asyncio
-import gzip
-import hashlib
 import os
-import tarfile
+import secrets
+import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
 
-from swarm import api
-from swarm.images.layout import Layout
+from swarm.images.context import Folder
 from swarm.model.login import Login
-from swarm.worker.api.images import load_bases
-from swarm.worker.images.buildah import BuildahBuilder
-from swarm.worker.images.builders import Builder
-from swarm.worker.images.fetcher import ImageFetcher
-from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.builtin_images.demo import write_demo_image
+from swarm.worker.runtime.docker import loopback_registry
 from swarm.worker.runtime.docker.images import DockerImages
-from swarm.worker.runtime.docker.runtime import DockerRuntime
-from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.port import RuntimeRefused
+from tests.support.builder import Builder, open_builder
 from tests.support.needs import OCI, needs
 
-pytestmark = needs(*OCI, "buildah")
-
-BASE = "docker.io/library/base:1"
+pytestmark = needs(*OCI, "dockerd", "skopeo")
 
 
-def context_of(folder: Path, dockerfile: str) -> Path:
-    """Create a build context archive like the one that swarmctl uploads."""
-    source = folder / "source"
-    (source / "deep").mkdir(parents=True)
-    (source / "Dockerfile").write_text(dockerfile)
-    (source / "deep" / "file").write_text("content")
-    (source / "deep" / "file").chmod(0o664)
-    os.utime(source / "deep" / "file", (1_000_000_000, 1_000_000_000))
-    # Only swarmctl applies .dockerignore, so builders must use every file that they receive.
-    (source / "deep" / "notes").write_text("sent")
-    (source / ".dockerignore").write_text("deep/notes\n")
-    (source / "out").symlink_to("/etc/passwd")
-    with tarfile.open(source / "added.tar", "w") as tar:
-        tar.add(source / "deep" / "file", "inner")
-    (source / "added.tar.gz").write_bytes(
-        gzip.compress((source / "added.tar").read_bytes(), mtime=0)
-    )
-    archive = folder / "context.tar"
-    with tarfile.open(archive, "w") as tar:
-        tar.add(source, "")
-    return archive
-
-
-async def built(
-    builder: Builder, folder: Path, dockerfile: str, base: Path, **more: Any
-) -> tuple[Any, ...]:
-    """Build an image into a new store, and return the store, the image and the build output."""
-    await builder.load_base(BASE, base)
-    context = context_of(folder, dockerfile)
-    said = ""
-    settings = api.BuildSettings(names=["app:1"], build_args={"WHO": "you", "TAG": "1"}, **more)
-    async for text in builder.build(settings, context, folder / "result.tar"):
-        said += text
-    store = ImageStore(Layout(folder / "images"))
-    (image,) = await store.load(folder / "result.tar", ["app:1"])
-    return store, image, said
-
-
-def files(store: ImageStore, image: api.Image) -> dict[str, tuple[Any, ...]]:
-    """Return the image's files, with upper layers overriding lower ones."""
-    found: dict[str, tuple[Any, ...]] = {}
-    for layer in store.layout.read_image(store.get_descriptor(image.id)).layers:
-        with tarfile.open(store.layout.blob_path(layer)) as tar:
-            for member in tar:
-                content = tar.extractfile(member) if member.isreg() else None
-                digest = hashlib.sha256(content.read()).hexdigest() if content else ""
-                name = member.name.strip("./")
-                found[name] = (
-                    member.type, oct(member.mode & 0o7777), member.uid, member.gid,
-                    member.linkname, digest,
-                )  # fmt: skip
-    found.pop("", None)
-    return found
-
-
-def config(store: ImageStore, image: api.Image) -> dict[str, Any]:
-    """Return the fields of the image's configuration that affect its containers."""
-    whole = store.layout.read_image(store.get_descriptor(image.id)).config
-    names = (
-        "Env", "Cmd", "Entrypoint", "WorkingDir", "User", "ExposedPorts", "Volumes", "Labels",
-        "StopSignal", "Healthcheck", "Shell", "OnBuild",
-    )  # fmt: skip
-    found = {name: whole["config"].get(name) or None for name in names}
-    # Sort the variables, because Docker and buildah order overridden ones differently.
-    return {**found, "Env": sorted(found["Env"] or [])}
-
-
-@pytest.fixture(params=["docker", "buildah"])
+@pytest.fixture(params=["docker", "oci"])
 async def builder(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Builder]:
-    if request.param == "buildah":
-        yield BuildahBuilder(tmp_path / "buildah")
-        return
-    socket = await asyncio.to_thread(request.getfixturevalue, "dockerd")
-    runtime = DockerRuntime(Identity("c", "n"), str(socket), tmp_path / "scratch")
-    yield runtime.images
-    await runtime.close()
-
-
-@pytest.fixture
-async def base(tmp_path: Path) -> Path:
-    await write_demo_image(tmp_path / "base.tar", BASE)
-    return tmp_path / "base.tar"
-
-
-def digest_of(content: str) -> str:
-    return hashlib.sha256(content.encode()).hexdigest()
+    is_docker = request.param == "docker"
+    docker = await asyncio.to_thread(request.getfixturevalue, "dockerd") if is_docker else None
+    async with open_builder(tmp_path, docker) as builder:
+        (builder.context / "deep").mkdir()
+        (builder.context / "deep" / "file").write_text("content")
+        yield builder
 
 
 NEW_SYNTAX = r"""# syntax=docker/dockerfile:1.4
@@ -153,46 +65,85 @@ COPY --chmod=710 --chown=7 <<EOF /inline
 EOF
 COPY --link --from=tools /made /made
 COPY --link --chmod=751 deep/file /mode
-HEALTHCHECK --start-interval=1s CMD true
 FROM not-needed.invalid/image
 """
 
 
-async def test_buildkit_syntax_builds_without_docker_hub(
-    builder: Builder, base: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(DockerImages, "pull", AsyncMock(side_effect=RuntimeFailed("offline")))
-    secrets = {"token": "zwölf\n".encode()}
-    store, image, said = await built(
-        builder, tmp_path / "1", NEW_SYNTAX, base, target="wanted", secrets=secrets
+async def test_buildkit_syntax_builds_without_docker_hub(builder: Builder) -> None:
+    image = await builder.build(
+        NEW_SYNTAX, target="wanted", build_args={"WHO": "you"}, secrets={"token": b"\0\xff"}
     )
-    made = files(store, image)
-    assert {name[5:]: file[5] for name, file in made.items() if name.startswith("made/")} == {
-        "script": digest_of("you\na\\tb\n8\n"),
-        "bound": digest_of("content"),
-        "one": digest_of("for you\n"),
-        "two": digest_of("for $WHO\n"),
-        "three": digest_of("for you\n"),
-        "four": digest_of("for $WHO\n"),
-        "token": digest_of("zwölf\n"),
+    made = builder.read_files(image)
+    assert {name[5:]: file[2] for name, file in made.items() if name.startswith("made/")} == {
+        "script": b"you\na\\tb\n8\n",
+        "bound": b"content",
+        "one": b"for you\n",
+        "two": b"for $WHO\n",
+        "three": b"for you\n",
+        "four": b"for $WHO\n",
+        "token": b"\0\xff",
     }
-    assert made["inline"][1:3] == ("0o710", 7)
-    assert made["mode"][1] == "0o751"
-    assert "printed by its interpreter\n" in said
-    assert "kept on tmpfs" in said
+    assert made["inline"][:2] == (0o710, 7)
+    assert made["mode"][0] == 0o751
+    assert "printed by its interpreter\n" in builder.output
+    assert "kept on tmpfs" in builder.output
 
 
-async def test_cache_mount_survives_its_build(builder: Builder, base: Path, tmp_path: Path) -> None:
-    mounted = "FROM base:1\nRUN --mount=type=cache,target=/kept "
-    await built(builder, tmp_path / "1", f"{mounted} echo $((6*7)) >/kept/file", base)
-    _, _, said = await built(builder, tmp_path / "2", f"{mounted} sed s/^/=/ /kept/file", base)
-    assert "=42\n" in said
+INSTALLING = """
+FROM base:1
+COPY large /
+VOLUME /data
+RUN --mount=source=lock,target=/lock --mount=type=cache,target=/cache,id={cache} \\
+    cat /lock >>/cache/all && mkdir /data && cp /cache/all /data
+"""
 
 
-async def test_platform_is_that_of_the_image(builder: Builder, base: Path, tmp_path: Path) -> None:
-    dockerfile = "FROM scratch\nCOPY deep/file /\n"
-    _, image, _ = await built(builder, tmp_path / "1", dockerfile, base, platform="linux/s390x")
-    assert image.architecture == "s390x"
+async def test_second_build_moves_only_what_has_changed(
+    builder: Builder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A registry of another test could take the usual port between the two builds.
+    monkeypatch.setattr(loopback_registry, "_PORTS", [62_000 + os.getpid() % 3_000])
+    for method in ("save", "load"):
+        monkeypatch.setattr(DockerImages, method, AsyncMock(side_effect=AssertionError))
+    dockerfile, lock = INSTALLING.format(cache=secrets.token_hex(8)), builder.context / "lock"
+    (builder.context / "large").write_bytes(os.urandom(3 << 20))
+    lock.write_text("1.0")
+    os.utime(lock, (1, 1))
+    first = await builder.build(dockerfile)
+    assert builder.sent_bytes == (3 << 20) + 3
+    kept = [builder.store.layout.blob_path(layer) for layer in builder.list_layers(first)[:-1]]
+    written_at = [path.stat().st_mtime_ns for path in kept]
+
+    # Neither the size nor the time shows this change.
+    lock.write_text("1.1")
+    os.utime(lock, (1, 1))
+    second = await builder.build(dockerfile)
+    assert builder.sent_bytes == 3
+    assert builder.read_files(second)["data/all"][2] == b"1.01.1"
+    assert builder.list_layers(second)[:-1] == builder.list_layers(first)[:-1]
+    assert [path.stat().st_mtime_ns for path in kept] == written_at
+
+    assert (await builder.build(dockerfile)).id == second.id
+    assert builder.sent_bytes == 0
+
+
+async def test_engine_that_cannot_reach_us_gets_archives(
+    builder: Builder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        loopback_registry, "_listen", lambda: socket.create_server(("127.0.0.9", 0))
+    )
+    image = await builder.build("FROM swarm/demo\nCOPY deep/file /www/\n")
+    assert {"www/file", "bin/demo"} <= builder.read_files(image).keys()
+
+
+async def test_additional_context_hides_an_image(builder: Builder) -> None:
+    builder.id_by_base["common"] = builder.id_by_base["base:1"]
+    builder.folder_by_name["common"] = Folder(builder.context / "deep")
+    dockerfile = "FROM alpine\nCOPY --from=common . /copied/\n"
+    image = await builder.build(dockerfile, contexts={"common": "", "alpine": "base:1"})
+    assert [name for name in builder.read_files(image) if "copied/" in name] == ["copied/file"]
+    assert "COPY --from=common . /copied/" in builder.output
 
 
 CROSS_COMPILING = """
@@ -206,69 +157,32 @@ COPY --from=compiled /compiled /
 """
 
 
-async def test_each_stage_is_built_for_its_own_platform(
-    builder: Builder, base: Path, tmp_path: Path
-) -> None:
-    foreign = "FROM scratch\nCOPY deep/file /\n"
-    await built(builder, tmp_path / "1", foreign, base, platform="linux/s390x")
-    store = ImageStore(Layout(tmp_path / "foreign"))
-    name = "docker.io/library/foreign:1"
-    (image,) = await store.load(tmp_path / "1" / "result.tar", [name])
-    await store.save([(image.id, [name])], tmp_path / "foreign.tar")
-    await builder.load_base(name, tmp_path / "foreign.tar")
-    store, image, _ = await built(
-        builder, tmp_path / "2", CROSS_COMPILING, base, platform="linux/s390x"
-    )
+async def test_each_stage_is_built_for_its_own_platform(builder: Builder) -> None:
+    foreign = await builder.build("FROM scratch\nCOPY deep/file /\n", platform="linux/s390x")
+    builder.id_by_base["foreign:1"] = foreign.id
+    image = await builder.build(CROSS_COMPILING, platform="linux/s390x")
     assert image.architecture == "s390x"
-    assert files(store, image)["file"][5] == digest_of("content")
-    assert files(store, image)["compiled"][5] == digest_of("linux/s390x\n")
+    assert builder.read_files(image)["file"][2] == b"content"
+    assert builder.read_files(image)["compiled"][2] == b"linux/s390x\n"
+    with pytest.raises(RuntimeRefused, match="FROM --platform=linux/s390x foreign:1"):
+        await builder.build("FROM foreign:1\n")
 
 
-async def test_private_base_is_pulled_with_the_login(
-    builder: Builder, registry: str, base: Path, tmp_path: Path
-) -> None:
-    name = f"{registry}/private/app:1"
-    dockerfile, settings = f"FROM {name}\nLABEL a=b\n", {"bases": [f"{name}="], "pull": True}
-    with pytest.raises(RuntimeRefused, match=r"(?i)unauthorized|authorization failed"):
-        await built(builder, tmp_path / "1", dockerfile, base, **settings)
+async def test_private_base_is_pulled_with_the_login(builder: Builder, registry: str) -> None:
+    dockerfile = f"FROM {registry}/private/app:1\nLABEL a=b\n"
+    with pytest.raises(RuntimeRefused, match="refused the login"):
+        await builder.build(dockerfile, pull=True)
     logins = {registry: Login("me", "secret").to_header(registry)}
-    store, image, _ = await built(
-        builder, tmp_path / "2", dockerfile, base, registry_auths=logins, **settings
-    )
-    assert "bin/demo" in files(store, image)
+    image = await builder.build(dockerfile, pull=True, registry_auths=logins)
+    assert "bin/demo" in builder.read_files(image)
+    # Another user has neither the login nor the first one's copy.
+    with pytest.raises(RuntimeRefused, match="refused the login"):
+        await builder.build(dockerfile, confined_user_id="other")
 
 
-async def test_build_from_demo_image_needs_no_registry(tmp_path: Path) -> None:
-    builder = BuildahBuilder(tmp_path / "buildah")
-    store = ImageStore(Layout(tmp_path / "images"))
-    settings = api.BuildSettings(names=["app:1"], bases=["swarm/demo=", "a.registrys/image="])
-    fetcher = ImageFetcher(store, "node", no_manager, lambda *_: pytest.fail("no peer is asked"))
-    await load_bases(builder, settings, tmp_path, store, fetcher)
-    context = context_of(tmp_path, "FROM swarm/demo\nCOPY deep/file /www/\n")
-    said = [text async for text in builder.build(settings, context, tmp_path / "result.tar")]
-    assert not [line for line in said if "Trying to pull" in line]
-    (image,) = await store.load(tmp_path / "result.tar", ["app:1"])
-    assert {"www/file", "bin/demo"} <= files(store, image).keys()
-    assert config(store, image)["Cmd"] == ["/bin/demo"]
-
-
-async def no_manager(digest: str) -> api.FindImageResponse:
-    raise AssertionError(digest)
-
-
-@pytest.mark.parametrize("step", ['RUN test -z "$TOKEN"', "COPY $TOKEN /", "USER $TOKEN\nRUN true"])
-async def test_failed_build_shows_no_argument(
-    builder: Builder, base: Path, tmp_path: Path, step: str
-) -> None:
-    await builder.load_base(BASE, base)
-    context = context_of(tmp_path, f"FROM base:1\nARG TOKEN\n{step}\n")
-    settings = api.BuildSettings(build_args={"TOKEN": "hunter2", "UNUSED": "hunter3"})
-    said: list[str] = []
-
-    async def build() -> None:
-        async for text in builder.build(settings, context, tmp_path / "result.tar"):
-            said.append(text)  # noqa: PERF401 - it ends with an error
-
-    with pytest.raises(RuntimeRefused) as refusal:
-        await build()
-    assert "hunter" not in "".join([*said, str(refusal.value)])
+async def test_failed_build_shows_no_argument(builder: Builder) -> None:
+    arguments = {"TOKEN": "hunter2", "UNUSED": "hunter3"}
+    for step in ('RUN test -z "$TOKEN"', "COPY $TOKEN /", "USER $TOKEN\nRUN true"):
+        with pytest.raises(RuntimeRefused) as refusal:
+            await builder.run_steps(f"ARG TOKEN\n{step}", build_args=arguments)
+        assert "hunter" not in builder.output + str(refusal.value)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-import tarfile
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -117,9 +116,8 @@ async def test_untagged_name_is_loaded_into_an_engine_with_a_tag(tmp_path: Path)
         async def has(self, _: str) -> bool:
             return bool(tags)
 
-        async def load(self, archive: Path) -> None:
-            with tarfile.open(archive) as saved:
-                tags.extend(json.load(saved.extractfile("manifest.json"))[0]["RepoTags"])
+        async def copy_in(self, _store, _image, name: str) -> None:
+            tags.append(name)
 
     layout = Layout(tmp_path / "images")
     images = NodeImages(layout, "node", FakeRuntime(), a_bundle, lambda: None)

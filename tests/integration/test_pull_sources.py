@@ -1,4 +1,4 @@
-"""Tests for pulls with zstd, without TLS and from peers, with real skopeo, buildah and Docker."""
+"""Tests for pulls with zstd, without TLS and from peers, with real skopeo and Docker."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import secrets
 import shutil
 import socket
-import tarfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
@@ -15,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.images.archives import add_file
 from swarm.images.layout import Layout
 from swarm.model.login import Login
 from swarm.model.reference import image_key
@@ -31,13 +29,14 @@ from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
+from tests.support.builder import Builder
 from tests.support.docker_registry import DockerRegistry, skopeo
 from tests.support.image_node import a_node_bundle
 from tests.support.needs import needs
 from tests.support.registry import Registry
 from tests.support.task_runs import make_run
 
-pytestmark = needs("root", "skopeo", "buildah")
+pytestmark = needs("root", "skopeo", "dockerd")
 
 # Only the key of a ticket's signer counts, and not its root.
 _MANAGER_ID, _MANAGER = a_node_bundle(create_root("cluster", now=datetime.now(UTC)), Role.MANAGER)
@@ -133,13 +132,7 @@ async def publish(node: Node, archive: Path, name: str) -> str:
 
 
 async def build_from(node: Node, base: str, folder: Path) -> None:
-    with tarfile.open(folder / "context.tar", "w") as tar:
-        add_file(tar, "Dockerfile", f"FROM {base}\nLABEL a=b\n".encode())
-    settings = api.BuildSettings(bases=[f"{base}="])
-    async with node.builder.use() as builder:
-        async for _ in builder.build(settings, folder / "context.tar", folder / "built.tar"):
-            pass
-    assert await node.store.load(folder / "built.tar")
+    await Builder(node, folder / "context").build(f"FROM {base}\nLABEL a=b\n")
 
 
 @pytest.mark.parametrize("runtime", ["oci", "docker"])
@@ -157,9 +150,9 @@ async def test_zstd_image_is_pulled_loaded_and_built_on(
     else:
         images = node.runtime.images
         await images.unpack_layers(await images.get_image(f"app@{loaded.id}"))
-        await node.store.save([(loaded.id, ["base:1"])], tmp_path / "base.tar")
-        async with node.builder.use() as builder:
-            await builder.load_base("base:1", tmp_path / "base.tar")
+        builder = Builder(node, tmp_path / "context")
+        builder.id_by_base["base:1"] = loaded.id
+        await builder.run_steps("LABEL a=b")
         await build_from(node, name, tmp_path)
 
 
@@ -173,7 +166,10 @@ async def test_registry_without_tls_works_only_if_allowed(
     with pytest.raises(RuntimeFailed, match=f"{host} uses plain HTTP.*insecure-registry = "):
         await node.unpack(f"{host}/public/app:1")
     setting = "daemon.json" if runtime == "docker" else "swarmd.toml"
-    with pytest.raises(RuntimeRefused, match=f"{host} uses plain HTTP.*{setting}"):
+    with pytest.raises(
+        RuntimeFailed if runtime == "oci" else RuntimeRefused,
+        match=f"{host} uses plain HTTP.*{setting}",
+    ):
         await build_from(node, f"{host}/public/app:1", tmp_path)
     assert len(Registry.asked) == seen
     node.insecure.entries = ["0.0.0.0/8"]

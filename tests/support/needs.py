@@ -48,7 +48,6 @@ NEEDS = {
     "root": Need(is_met=lambda: os.geteuid() == 0),
     "ipv6": Need(is_met=_has_ipv6),
     "x86-or-arm": Need(is_met=lambda: platform.machine() in ("x86_64", "aarch64")),
-    "buildah": Need("buildah"),
     "busybox": Need("busybox-static"),
     "bwrap": Need("bubblewrap"),
     "chromium": Need("chromium"),

@@ -10,6 +10,8 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from swarm.api.v1 import image_pb2 as _image_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -192,3 +194,55 @@ class BuildkitLoginResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BuildkitLoginResponse: _TypeAlias = BuildkitLoginResponse  # noqa: Y015
+
+@_typing.final
+class BuildkitPacket(_message.Message):
+    """One message of a folder's transfer. Source: tonistiigi/fsutil, types/wire.proto."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[BuildkitPacket._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        KIND_ENTRY: BuildkitPacket._Kind.ValueType  # 0
+        """A packet without an entry ends the listing."""
+        KIND_REQUEST: BuildkitPacket._Kind.ValueType  # 1
+        KIND_DATA: BuildkitPacket._Kind.ValueType  # 2
+        KIND_FINISHED: BuildkitPacket._Kind.ValueType  # 3
+        KIND_ERROR: BuildkitPacket._Kind.ValueType  # 4
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    KIND_ENTRY: BuildkitPacket.Kind.ValueType  # 0
+    """A packet without an entry ends the listing."""
+    KIND_REQUEST: BuildkitPacket.Kind.ValueType  # 1
+    KIND_DATA: BuildkitPacket.Kind.ValueType  # 2
+    KIND_FINISHED: BuildkitPacket.Kind.ValueType  # 3
+    KIND_ERROR: BuildkitPacket.Kind.ValueType  # 4
+
+    KIND_FIELD_NUMBER: _builtins.int
+    ENTRY_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    kind: Global___BuildkitPacket.Kind.ValueType
+    position: _builtins.int
+    data: _builtins.bytes
+    @_builtins.property
+    def entry(self) -> _image_pb2.ContextEntry: ...
+    def __init__(
+        self,
+        *,
+        kind: Global___BuildkitPacket.Kind.ValueType = ...,
+        entry: _image_pb2.ContextEntry | None = ...,
+        position: _builtins.int = ...,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "entry", b"entry", "kind", b"kind", "position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BuildkitPacket: _TypeAlias = BuildkitPacket  # noqa: Y015

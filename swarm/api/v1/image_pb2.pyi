@@ -792,6 +792,26 @@ class BuildSettings(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class ContextsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAMES_FIELD_NUMBER: _builtins.int
     DOCKERFILE_FIELD_NUMBER: _builtins.int
     BUILD_ARGS_FIELD_NUMBER: _builtins.int
@@ -803,6 +823,9 @@ class BuildSettings(_message.Message):
     PLATFORM_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
+    DOCKERFILE_TEXT_FIELD_NUMBER: _builtins.int
+    CONTEXTS_FIELD_NUMBER: _builtins.int
+    CONTEXT_KEY_FIELD_NUMBER: _builtins.int
     CONFINED_USER_ID_FIELD_NUMBER: _builtins.int
     dockerfile: _builtins.str
     """The Dockerfile's path within the build context. Default: "Dockerfile"."""
@@ -812,6 +835,10 @@ class BuildSettings(_message.Message):
     """Pull the base images from their registries, even if the cluster or the builder has them."""
     platform: _builtins.str
     """The platform to build for, such as "linux/arm64". Default: that of the node that builds."""
+    dockerfile_text: _builtins.bytes
+    """The Dockerfile's content. If it is set, the node asks for the context's files as it needs them."""
+    context_key: _builtins.str
+    """Builds with the same key share BuildKit's copy of their folders."""
     confined_user_id: _builtins.str
     """For a deployer without host access, the manager sets this to the user's id. The build then has
     that user's own cache, and is refused by a builder that can't confine it.
@@ -834,6 +861,10 @@ class BuildSettings(_message.Message):
     def registry_auths(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Secret credentials for pulling base images, by registry, as in Docker's X-Registry-Auth header."""
 
+    @_builtins.property
+    def contexts(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps the name of each additional context to an image, or to "" for a folder of the client."""
+
     def __init__(
         self,
         *,
@@ -848,40 +879,235 @@ class BuildSettings(_message.Message):
         platform: _builtins.str = ...,
         secrets: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        dockerfile_text: _builtins.bytes = ...,
+        contexts: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        context_key: _builtins.str = ...,
         confined_user_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "confined_user_id", b"confined_user_id", "dockerfile", b"dockerfile", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "platform", b"platform", "pull", b"pull", "registry_auths", b"registry_auths", "secrets", b"secrets", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "confined_user_id", b"confined_user_id", "context_key", b"context_key", "contexts", b"contexts", "dockerfile", b"dockerfile", "dockerfile_text", b"dockerfile_text", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "platform", b"platform", "pull", b"pull", "registry_auths", b"registry_auths", "secrets", b"secrets", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BuildSettings: _TypeAlias = BuildSettings  # noqa: Y015
 
 @_typing.final
+class ContextQuery(_message.Message):
+    """Asks a client for a part of a build context. The node asks again only after the last answer."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Listing(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        CONTEXT_FIELD_NUMBER: _builtins.int
+        PATHS_FIELD_NUMBER: _builtins.int
+        context: _builtins.str
+        """The name of an additional context, or "" for the main one."""
+        @_builtins.property
+        def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """The paths that the build reads, with wildcards. An empty list stands for all paths."""
+
+        def __init__(
+            self,
+            *,
+            context: _builtins.str = ...,
+            paths: _abc.Iterable[_builtins.str] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "paths", b"paths"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Contents(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        POSITIONS_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def positions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """The positions of the files in the latest listing."""
+
+        def __init__(
+            self,
+            *,
+            positions: _abc.Iterable[_builtins.int] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["positions", b"positions"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    LISTING_FIELD_NUMBER: _builtins.int
+    CONTENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def listing(self) -> Global___ContextQuery.Listing: ...
+    @_builtins.property
+    def contents(self) -> Global___ContextQuery.Contents: ...
+    def __init__(
+        self,
+        *,
+        listing: Global___ContextQuery.Listing | None = ...,
+        contents: Global___ContextQuery.Contents | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "kind", b"kind", "listing", b"listing"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "kind", b"kind", "listing", b"listing"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["listing", "contents"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
+
+Global___ContextQuery: _TypeAlias = ContextQuery  # noqa: Y015
+
+@_typing.final
+class ContextEntry(_message.Message):
+    """A file, folder or link. The field numbers are those of BuildKit's Stat, without owners and devices."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AttributesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    PATH_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    MODIFIED_NS_FIELD_NUMBER: _builtins.int
+    LINK_TARGET_FIELD_NUMBER: _builtins.int
+    ATTRIBUTES_FIELD_NUMBER: _builtins.int
+    path: _builtins.bytes
+    mode: _builtins.int
+    """The type and permissions, as Go's os.FileMode."""
+    size_bytes: _builtins.int
+    modified_ns: _builtins.int
+    link_target: _builtins.bytes
+    @_builtins.property
+    def attributes(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        path: _builtins.bytes = ...,
+        mode: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        modified_ns: _builtins.int = ...,
+        link_target: _builtins.bytes = ...,
+        attributes: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attributes", b"attributes", "link_target", b"link_target", "mode", b"mode", "modified_ns", b"modified_ns", "path", b"path", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ContextEntry: _TypeAlias = ContextEntry  # noqa: Y015
+
+@_typing.final
+class ContextChunk(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    POSITION_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    position: _builtins.int
+    data: _builtins.bytes
+    """Empty data ends the file."""
+    def __init__(
+        self,
+        *,
+        position: _builtins.int = ...,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ContextChunk: _TypeAlias = ContextChunk  # noqa: Y015
+
+@_typing.final
+class ContextAnswer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    CHUNKS_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    is_last: _builtins.bool
+    error: _builtins.str
+    """Says why the client can't read the context. This ends the answer."""
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContextEntry]:
+        """Each folder comes before its entries, which are sorted by their bytes."""
+
+    @_builtins.property
+    def chunks(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContextChunk]: ...
+    def __init__(
+        self,
+        *,
+        entries: _abc.Iterable[Global___ContextEntry] | None = ...,
+        chunks: _abc.Iterable[Global___ContextChunk] | None = ...,
+        is_last: _builtins.bool = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "entries", b"entries", "error", b"error", "is_last", b"is_last"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ContextAnswer: _TypeAlias = ContextAnswer  # noqa: Y015
+
+@_typing.final
 class BuildImageRequest(_message.Message):
-    """The first message carries the settings. The build context follows as a tar archive."""
+    """The first message carries the settings. With `dockerfile_text`, the answers to the node's queries
+    follow. Otherwise the whole build context follows as a tar archive.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     SETTINGS_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     CONTEXT_BYTES_FIELD_NUMBER: _builtins.int
+    ANSWER_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     context_bytes: _builtins.int
     """The size of the build context, sent together with the settings."""
     @_builtins.property
     def settings(self) -> Global___BuildSettings: ...
+    @_builtins.property
+    def answer(self) -> Global___ContextAnswer: ...
     def __init__(
         self,
         *,
         settings: Global___BuildSettings | None = ...,
         data: _builtins.bytes = ...,
         context_bytes: _builtins.int = ...,
+        answer: Global___ContextAnswer | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context_bytes", b"context_bytes", "data", b"data", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "context_bytes", b"context_bytes", "data", b"data", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -895,18 +1121,22 @@ class ImageProgress(_message.Message):
 
     TEXT_FIELD_NUMBER: _builtins.int
     IMAGES_FIELD_NUMBER: _builtins.int
+    QUERY_FIELD_NUMBER: _builtins.int
     text: _builtins.str
     @_builtins.property
     def images(self) -> _containers.RepeatedCompositeFieldContainer[Global___Image]: ...
+    @_builtins.property
+    def query(self) -> Global___ContextQuery: ...
     def __init__(
         self,
         *,
         text: _builtins.str = ...,
         images: _abc.Iterable[Global___Image] | None = ...,
+        query: Global___ContextQuery | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["query", b"query"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["images", b"images", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["images", b"images", "query", b"query", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

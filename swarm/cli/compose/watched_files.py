@@ -72,8 +72,8 @@ class WatchedFiles:
 
     def _is_ignored(self, path: Path) -> bool:
         return any(
-            path.is_relative_to(base)
-            and ignore.matches(path.relative_to(base).as_posix())
-            and not (ignore.has_exceptions and path.is_dir())
+            ignore.matches(name) and not (ignore.may_include_below(name) and path.is_dir())
             for base, ignore in ((self.root, self._ignore), (self._context, self._dockerignore))
+            if path.is_relative_to(base)
+            for name in [path.relative_to(base).as_posix()]
         )

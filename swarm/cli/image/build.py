@@ -9,6 +9,7 @@ import tarfile
 import tempfile
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import click
@@ -19,7 +20,6 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option, ignored_option, list_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service.values import to_map
-from swarm.client import Client
 from swarm.client.operations.builds import BuildError, build_image
 from swarm.host import regular_file
 from swarm.images.archives import UnusableArchive, unpack
@@ -30,7 +30,7 @@ from swarm.images.archives import UnusableArchive, unpack
     usage="[OPTIONS] PATH | -",
     help="Build an image from a Dockerfile",
     unsupported=(
-        "--add-host", "--annotation", "--attest", "--build-context",
+        "--add-host", "--annotation", "--attest",
         "--cache-from", "--cache-to", "--cgroup-parent", "--compress",
         "--cpu-period", "--cpu-quota", "--cpu-shares", "-c",
         "--cpuset-cpus", "--cpuset-mems", "--iidfile", "--isolation",
@@ -45,6 +45,7 @@ from swarm.images.archives import UnusableArchive, unpack
     "--file", "-f", type=STRING, help='Name of the Dockerfile (default: "PATH/Dockerfile")'
 )
 @list_option("--build-arg", "build_args", help="Set build-time variables")
+@list_option("--build-context", "contexts", help="Additional build contexts (e.g., name=path)")
 @list_option("--label", "labels", help="Set metadata for an image")
 @click.option("--target", type=STRING, help="Set the target build stage to build")
 @ignored_option("--load", help="Load the image into the cluster (always on)")
@@ -71,6 +72,7 @@ def build(
     tags: tuple[str, ...],
     file: str | None,
     build_args: tuple[str, ...],
+    contexts: tuple[str, ...],
     labels: tuple[str, ...],
     target: str | None,
     no_cache: bool,
@@ -93,10 +95,10 @@ def build(
         secrets=dict(_read_secret(text, session.environment) for text in secrets),
     )
     with print_build(quiet=quiet) as on_output:
-        if path == "-":
-            image = _build_from_stdin(session.client, settings, file, on_output)
-        else:
-            image = build_image(session.client, settings, Path(path), file, on_output=on_output)
+        start = partial(
+            build_image, session.client, settings, contexts=to_map(contexts), on_output=on_output
+        )
+        image = _build_from_stdin(start, file) if path == "-" else start(Path(path), file)
     if quiet:
         click.echo(image.config_digest)
 
@@ -147,12 +149,7 @@ def _read_secret(text: str, environment: Mapping[str, str]) -> tuple[str, bytes]
         raise CliError(f"secret {name}: the variable {variable} is not set") from None
 
 
-def _build_from_stdin(
-    client: Client,
-    settings: api.BuildSettings,
-    file: str | None,
-    on_output: Callable[[str], object],
-) -> api.Image:
+def _build_from_stdin(start: Callable[..., api.Image], file: str | None) -> api.Image:
     """Build an image from a Dockerfile or a tar archive read from stdin.
 
     For an archive, `file` is the path of the Dockerfile inside it.
@@ -170,9 +167,9 @@ def _build_from_stdin(
             except (UnusableArchive, OSError) as error:
                 raise CliError(f"The archive on stdin can't be unpacked: {error}") from None
             path = str(Path(folder, file or "Dockerfile"))
-            return build_image(client, settings, Path(folder), path, on_output=on_output)
+            return start(Path(folder), path)
         try:
             text = regular_file.read_all(given).decode(errors="replace")
         except OSError as error:
             raise CliError(f"failed to read dockerfile: {error.strerror}") from None
-        return build_image(client, settings, Path(folder), "-", inline=text, on_output=on_output)
+        return start(Path(folder), "-", inline=text)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import sys
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from queue import SimpleQueue
 from typing import IO
 
 from swarm import api
@@ -19,13 +22,16 @@ from swarm.client.registry_logins import RegistryLogins
 from swarm.host import regular_file
 from swarm.images import dockerfile
 from swarm.images.archives import add_file
+from swarm.images.bases import base_images
+from swarm.images.context import ContextReader, Folder, describe_read_error
+from swarm.images.context_sources import list_sources
 from swarm.images.dockerfile import DockerfileError, Instruction
 from swarm.images.dockerignore import BadPattern, Ignore
 from swarm.images.downgrade import downgrade
 from swarm.images.platforms import automatic_arguments, uses_automatic_arguments
-from swarm.model.reference import InvalidReference, parse, server_of
+from swarm.model.reference import IMAGE_CONTEXT, InvalidReference, parse, server_of
 
-# Matches the line that buildah, Docker's classic builder or BuildKit prints at the start of a step.
+# Matches the line that starts a step. The form with STEP comes from the builders of release 0.2.0.
 _STEP = re.compile(
     r"^(?:(?:\[\d+/\d+\] )?STEP \d+/\d+ ?:|#\d+ \[[^]\n]*\d+/\d+\]) (.*)",
     re.IGNORECASE | re.MULTILINE,
@@ -50,19 +56,12 @@ class BuildError(SwarmError):
 
 @dataclass(frozen=True, slots=True)
 class BuildSource:
-    """A build context, and the Dockerfile that was read from `path`."""
+    """The Dockerfile that was read from `path`, and its folders. The main one has the name ""."""
 
-    context: Path
-    ignore: Ignore
+    folder_by_name: dict[str, Folder]
     path: Path
-    name_in_archive: str
     text: bytes
     instructions: list[Instruction]
-
-    def walk_context(self) -> Iterator[tuple[Path, str]]:
-        """Yield the path and name of each file that isn't ignored, except for the Dockerfile."""
-        files = _walk_context(self.context, "", self.ignore)
-        return (file for file in files if file[1] != self.name_in_archive)
 
     def find_step(self, step: str) -> Instruction | None:
         """Return the instruction for a step in the builder's output, or None if it is unknown.
@@ -87,15 +86,19 @@ def build_image(
     file: str | None = None,
     *,
     inline: str = "",
+    contexts: Mapping[str, str] | None = None,
     on_output: Callable[[str], object] = lambda _: None,
 ) -> api.Image:
     """Build an image on the manager that the client is connected to.
 
-    `file` is the Dockerfile's path. Alternatively, `inline` holds its contents. Image names in
-    `settings` are validated and given a default tag. `on_output` gets the builder's output as it
-    arrives. Raise BuildError if the build fails.
+    `file` is the Dockerfile's path. Alternatively, `inline` holds its contents. `contexts` maps the
+    names of additional contexts to folders or to `docker-image://NAME`. Image names in `settings`
+    are validated and given a default tag. `on_output` gets the builder's output as it arrives.
+    Raise BuildError if the build fails.
     """
-    return build_source(client, settings, read_source(context, file, inline), on_output)
+    source = read_source(context, file, inline)
+    add_contexts(source, settings, contexts or {})
+    return build_source(client, settings, source, on_output)
 
 
 def read_source(context: Path, file: str | None = None, inline: str = "") -> BuildSource:
@@ -108,9 +111,25 @@ def read_source(context: Path, file: str | None = None, inline: str = "") -> Bui
     else:
         path = _find_dockerfile(Path(file) if file else context / "Dockerfile")
         text, instructions = _read_dockerfile(path)
-    within = "" if inline or file == _STDIN else _path_in_context(path, context)
-    ignore = load_ignore(context, path)
-    return BuildSource(context, ignore, path, within or _FROM_OUTSIDE, text, instructions)
+    return BuildSource({"": Folder(context, load_ignore(context, path))}, path, text, instructions)
+
+
+def add_contexts(
+    source: BuildSource, settings: api.BuildSettings, contexts: Mapping[str, str]
+) -> None:
+    """Add additional contexts to a build. Raise SwarmError if one is no folder and no image."""
+    for name, value in contexts.items():
+        root = Path(value)
+        if name and value.startswith(IMAGE_CONTEXT):
+            settings.contexts[name] = value.removeprefix(IMAGE_CONTEXT)
+        elif not (name and value and root.is_dir()):
+            raise SwarmError(
+                f'The build context "{name}" must be a folder on this machine, or '
+                f"{IMAGE_CONTEXT}NAME. Check its path, or download it first."
+            )
+        elif paths := list_sources(source.instructions, name):
+            settings.contexts[name] = ""
+            source.folder_by_name[name] = Folder(root, load_ignore(root), tuple(paths))
 
 
 def build_source(
@@ -123,11 +142,57 @@ def build_source(
     settings.names[:] = [normalize_tag(name) for name in settings.names]
     settings.bases[:] = list_bases(client, source.instructions, settings)
     warnings = _add_logins(settings)
-    settings.dockerfile = source.name_in_archive
+    start = _build_on_demand if client.daemon.info().queries_build_contexts else _build_from_archive
+    with closing(start(client, settings, source)) as messages:
+        return _follow_build(messages, source, on_output, warnings)
+
+
+def _build_on_demand(
+    client: Client, settings: api.BuildSettings, source: BuildSource
+) -> Generator[api.ImageProgress]:
+    """Run a build, and send the files that its node asks for."""
+    settings.dockerfile_text = source.text
+    # BuildKit's copy holds only the files of the last build, so each Dockerfile needs its own.
+    places = (source.folder_by_name[""].root.absolute(), source.path.absolute(), settings.target)
+    settings.context_key = hashlib.sha256(ascii(places).encode()).hexdigest()
+    reader = ContextReader(source.folder_by_name)
+    queries, end = SimpleQueue[api.ContextQuery](), api.ContextQuery()
+
+    def list_requests() -> Iterator[api.BuildImageRequest]:
+        yield api.BuildImageRequest(settings=settings)
+        for query in iter(queries.get, end):
+            for answer in reader.answer(query):
+                yield api.BuildImageRequest(answer=answer)
+                if not queries.empty():
+                    break  # The node has given up on this query.
+
+    try:
+        for progress in client.images.build(list_requests()):
+            if progress.HasField("query"):
+                queries.put(progress.query)
+            else:
+                yield progress
+    finally:
+        queries.put(end)
+
+
+def _build_from_archive(
+    client: Client, settings: api.BuildSettings, source: BuildSource
+) -> Generator[api.ImageProgress]:
+    """Run a build on a manager of release 0.2.0."""
+    if settings.contexts:
+        raise SwarmError("This manager is too old for additional contexts. Upgrade it first.")
+    folder = source.folder_by_name[""]
+    within = _path_in_context(source.path, folder.root) if source.path.is_file() else ""
+    settings.dockerfile = within or _FROM_OUTSIDE
     with tempfile.TemporaryFile() as archive:
-        _pack_context(archive, source)
+        with context_errors(), tarfile.open(fileobj=archive, mode="w") as tar:
+            for file in folder.list_files():
+                if file.name != settings.dockerfile:
+                    tar.add(file.path, file.name, recursive=False, filter=_give_to_root)
+            add_file(tar, settings.dockerfile, source.text)
         archive.seek(0)
-        return _run_build(client, settings, archive, source, on_output, warnings)
+        yield from client.images.build(build_requests(settings, archive))
 
 
 def list_bases(
@@ -138,7 +203,7 @@ def list_bases(
     if uses_automatic_arguments(instructions):
         machine = client.nodes.get("self").node.description.platform.architecture
         automatic = automatic_arguments(machine, settings.platform)
-    return dockerfile.base_images(instructions, settings.build_args, automatic)
+    return base_images(instructions, settings, automatic)
 
 
 def _add_logins(settings: api.BuildSettings) -> str:
@@ -156,17 +221,15 @@ def _add_logins(settings: api.BuildSettings) -> str:
     return warnings
 
 
-def _run_build(
-    client: Client,
-    settings: api.BuildSettings,
-    archive: IO[bytes],
+def _follow_build(
+    messages: Iterator[api.ImageProgress],
     source: BuildSource,
     on_output: Callable[[str], object],
     output: str,
 ) -> api.Image:
     on_output(output)
     try:
-        for progress in client.images.build(build_requests(settings, archive)):
+        for progress in messages:
             if progress.images:
                 return progress.images[0]
             output = _shorten_output(output + progress.text)
@@ -227,9 +290,10 @@ def _parse_dockerfile(source: Path, text: str) -> list[Instruction]:
         raise SwarmError(f"{source}:{error}") from None
 
 
-def load_ignore(context: Path, source: Path) -> Ignore:
+def load_ignore(context: Path, source: Path | None = None) -> Ignore:
     """Load `NAME.dockerignore` next to the Dockerfile, or else the context's `.dockerignore`."""
-    for path in (source.with_name(f"{source.name}.dockerignore"), context / ".dockerignore"):
+    own = [source.with_name(f"{source.name}.dockerignore")] if source else []
+    for path in (*own, context / ".dockerignore"):
         try:
             text = regular_file.read(path).decode(errors="replace")
         except OSError:
@@ -241,46 +305,19 @@ def load_ignore(context: Path, source: Path) -> Ignore:
     return Ignore("")
 
 
-def _pack_context(archive: IO[bytes], source: BuildSource) -> None:
-    """Write the build context as a tar archive. It has the Dockerfile even if that is ignored."""
-    with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
-        for path, name in source.walk_context():
-            _add_path(tar, path, name)
-        add_file(tar, source.name_in_archive, source.text)
+def _give_to_root(info: tarfile.TarInfo) -> tarfile.TarInfo:
+    info.uid = info.gid = 0
+    info.uname = info.gname = ""
+    return info
 
 
-def _add_path(tar: tarfile.TarFile, path: Path, name: str) -> None:
+@contextmanager
+def context_errors() -> Generator[None]:
+    """Raise SwarmError if the block can't read a file of the build context."""
     try:
-        info = tar.gettarinfo(str(path), name)
-        if info is None:  # pyright: ignore[reportUnnecessaryComparison] - sockets
-            return
-        info.uid = info.gid = 0
-        info.uname = info.gname = ""
-        if info.isreg():
-            with path.open("rb") as file:
-                tar.addfile(info, file)
-        else:
-            tar.addfile(info)
+        yield
     except OSError as error:
-        raise context_error(path, error) from None
-
-
-def context_error(path: Path, error: OSError) -> SwarmError:
-    return SwarmError(f"error checking context: {path}: {(error.strerror or str(error)).lower()}")
-
-
-def _walk_context(folder: Path, below: str, ignore: Ignore) -> Iterator[tuple[Path, str]]:
-    try:
-        entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
-    except OSError as error:
-        raise context_error(folder, error) from None
-    for entry in entries:
-        name = f"{below}{entry.name}"
-        ignored = ignore.matches(name)
-        if not ignored:
-            yield Path(entry.path), name
-        if entry.is_dir(follow_symlinks=False) and (not ignored or ignore.has_exceptions):
-            yield from _walk_context(Path(entry.path), f"{name}/", ignore)
+        raise SwarmError(describe_read_error(error)) from None
 
 
 def _path_in_context(source: Path, context: Path) -> str:

@@ -14,6 +14,7 @@ from swarm.client.operations.build_digests import ContextDigests, digest_build, 
 from swarm.client.operations.builds import (
     BuildError,
     BuildSource,
+    add_contexts,
     build_source,
     list_bases,
     normalize_tag,
@@ -21,6 +22,7 @@ from swarm.client.operations.builds import (
 )
 from swarm.client.operations.images import find_image
 from swarm.compose.stack import Build, Stack
+from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, parse, scope_build_digest
 
 # A plan uses this id for an image that isn't built yet.
@@ -114,11 +116,14 @@ class _Job:
 
 def _read_jobs(client: Client, builds: Sequence[Build], arguments: Mapping[str, str]) -> list[_Job]:
     """Read all builds before the first one starts. Sort each after the builds of its bases."""
-    jobs = [_read_job(client, build, arguments) for build in builds]
+    jobs = [_read_job(client, build, arguments) for build in _with_needs(builds)]
     index_by_name = {name: index for index, job in enumerate(jobs) for name in job.names}
     order = TopologicalSorter[int](dict.fromkeys(range(len(jobs)), ()))
     for index, job in enumerate(jobs):
-        order.add(index, *{index_by_name.get(base, index) for base in job.bases} - {index})
+        needed = [full_name(one.image) for one in job.build.needs]
+        order.add(
+            index, *{index_by_name.get(name, index) for name in (*job.bases, *needed)} - {index}
+        )
         # No registry has these bases, and their own builds have pulled what is newer.
         if job.bases and all(index_by_name.get(base, index) != index for base in job.bases):
             job.settings.pull = False
@@ -130,6 +135,16 @@ def _read_jobs(client: Client, builds: Sequence[Build], arguments: Mapping[str, 
         raise SwarmError(f"The images are built from each other in a circle: {circle}") from None
 
 
+def _with_needs(builds: Sequence[Build]) -> list[Build]:
+    """Add the builds of unselected services whose images these builds use as contexts."""
+    found = list(builds)
+    for build in found:
+        for needed in build.needs:
+            if all(one.service != needed.service for one in found):
+                found.append(replace(needed, is_lazy=build.is_lazy))
+    return found
+
+
 def _read_job(client: Client, build: Build, arguments: Mapping[str, str]) -> _Job:
     context = Path(build.context)
     if not context.is_dir():
@@ -138,6 +153,7 @@ def _read_job(client: Client, build: Build, arguments: Mapping[str, str]) -> _Jo
         settings = _to_settings(build, arguments)
         file = str(context / build.dockerfile) if build.dockerfile else None
         source = read_source(context, file, build.inline)
+        add_contexts(source, settings, build.contexts)
         bases = [full_name(base) for base in list_bases(client, source.instructions, settings)]
         return _Job(build, settings, source, digest_context(source), bases)
 
@@ -230,7 +246,12 @@ class _Images:
             has_triggers = has_triggers or job.source.shows_foreign_step(text)
             on_output(text)
 
-        image = build_source(self.client, job.settings, job.source, watch_output)
+        # With its id, a service's image isn't looked up in a registry, even for `--pull`.
+        settings = copy_with(job.settings)
+        for context, name in job.settings.contexts.items():
+            if any(needed.image == name for needed in job.build.needs):
+                settings.contexts[context] = f"{name}@{self.id_by_name[full_name(name)]}"
+        image = build_source(self.client, settings, job.source, watch_output)
         # The ONBUILD triggers of a base image can read files that the Dockerfile doesn't name.
         before, after = (
             context.all_files if has_triggers else context.named_files
@@ -242,6 +263,7 @@ class _Images:
             self._id_by_digest[digests[0]] = image.id
             if job.settings.build_args != job.build.arguments:
                 as_in_file = replace(job, settings=_to_settings(job.build, {}))
+                as_in_file.settings.contexts.update(job.settings.contexts)
                 digests.append(_mark_overridden(self._digest_build(as_in_file, before)))
             self.client.images.tag(image.id, job.names[0], build_digests=digests)
         return image.id

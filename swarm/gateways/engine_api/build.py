@@ -1,7 +1,7 @@
 """POST /build, which builds an image on the cluster as `swarmctl build` does.
 
 Clients upload the build context and read a stream of JSON messages, as with Docker's classic
-builder. The node still builds with BuildKit or buildah.
+builder. The node still builds with BuildKit.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from swarm.client.operations.pruning import find_deployer
 from swarm.gateways.engine_api.protocol import Request, Route, Stream, UnsupportedError, json_line
 from swarm.images import dockerfile
 from swarm.images.archives import UnusableArchive, copy_as_root, open_archive, read_file
+from swarm.images.bases import base_images
 from swarm.images.platforms import automatic_arguments
 from swarm.model.docker.json_values import ApiError, Json, get_object
 from swarm.model.limits import BUILD_CONTEXT_BYTES_MAX, DOCKERFILE_BYTES_MAX
@@ -126,7 +127,7 @@ def _receive_context(upload: IO[bytes], archive: IO[bytes], settings: api.BuildS
     except dockerfile.DockerfileError as error:
         raise ApiError(f"dockerfile parse error line {error}") from None
     automatic = automatic_arguments(platform.machine(), settings.platform)
-    settings.bases[:] = dockerfile.base_images(instructions, settings.build_args, automatic)
+    settings.bases[:] = base_images(instructions, settings, automatic)
     archive.seek(0)
 
 

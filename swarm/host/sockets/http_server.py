@@ -33,6 +33,8 @@ _SHUTDOWN_S = 1.0
 # A failed request leaves its buffers in reference cycles. Python starts a collection by the number
 # of objects, so it would let hundreds of MiB pile up.
 _CONNECTIONS_PER_COLLECTION = 32
+# Freezing keeps the collections short. Each further call would keep that moment's garbage forever.
+_freeze_once = cache(gc.freeze)
 _closed_count = itertools.count(1)
 # All connections read into this buffer, and copy the bytes immediately.
 _BUFFER = memoryview(bytearray(256 << 10))
@@ -67,7 +69,7 @@ async def serve_http(
     runner = web.AppRunner(app, handler_cancellation=cancels_handlers, shutdown_timeout=_SHUTDOWN_S)
     await runner.setup()
     untrusted, guards = ConnectionLimit(limits.connections), Background()
-    gc.freeze()  # This keeps the collections short.
+    _freeze_once()
 
     def on_accept(accepted: socket.socket) -> None:
         assert runner.server is not None

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 
 import grpc.aio
 
 from swarm import api
+from swarm.host.background import prepend
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.errors import InvalidRequest
@@ -188,28 +190,21 @@ class ImageMethods(ControlRequests):
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: CallContext
     ) -> AsyncIterator[api.ImageProgress]:
         await self.read(context)
-        async with self.image_nodes.local_agent() as node:
-            upload = Upload(self._with_bases(request_iterator))
-            call = node.Build(upload)
-            with upload.watch_call(call):
-                async for progress in call:
-                    await self._register_local(progress.images, context)
-                    yield progress
-
-    async def _with_bases(
-        self, requests: AsyncIterator[api.BuildImageRequest]
-    ) -> AsyncIterator[api.BuildImageRequest]:
-        """Forward the build requests, adding the digests of base images stored in the cluster."""
-        first = await anext(requests, api.BuildImageRequest())
+        first = await anext(request_iterator, api.BuildImageRequest())
         if not first.HasField("settings"):
             raise InvalidRequest("The first message of a build must have its settings.")
         found = [(name, images.find(self.store, name)) for name in first.settings.bases]
         first.settings.bases[:] = [
             f"{name}={image.id if image is not None else ''}" for name, image in found
         ]
-        yield first
-        async for request in requests:
-            yield request
+        async with self.image_nodes.local_agent() as node:
+            upload = Upload(prepend(first, request_iterator))
+            call = node.Build(upload)
+            # Unlike an archive, the answers to the node's queries continue during the build.
+            with nullcontext() if first.settings.dockerfile_text else upload.watch_call(call):
+                async for progress in call:
+                    await self._register_local(progress.images, context)
+                    yield progress
 
     async def register_former(self, found: Sequence[api.Image], context: CallContext) -> None:
         """Add this node's images from a former cluster, under the names that are still free."""

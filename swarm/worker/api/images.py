@@ -2,22 +2,21 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
-from pathlib import Path
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from swarm import api
 from swarm.api.v1 import image_pb2_grpc
-from swarm.model.reference import full_name, is_demo, parse, short_name
+from swarm.host.background import prepend
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
+from swarm.model.reference import is_demo, parse, short_name
 from swarm.worker.api.guard import Context
+from swarm.worker.builds.folders import ask_client, unpack_context
 from swarm.worker.images.archive import read_chunks
-from swarm.worker.images.builders import Builder
-from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
 from swarm.worker.images.resolver import Resolver
-from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
@@ -39,7 +38,7 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
         async with self._store.scratch_dir() as folder:
             archive = folder / "archive.tar"
             first = await anext(aiter(request_iterator), api.LoadImageRequest())
-            portions = _prepend(first.data, (request.data async for request in request_iterator))
+            portions = prepend(first.data, (request.data async for request in request_iterator))
             async with _drain_on_error(context, request_iterator):
                 await self._store.spool_upload(
                     portions, archive, first.size_bytes, "the image archive"
@@ -101,26 +100,29 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
     async def Build(
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
     ) -> AsyncIterator[api.ImageProgress]:
+        first = await anext(aiter(request_iterator), api.BuildImageRequest())
+        settings, turn = first.settings, asyncio.Lock()
+
+        async def send(progress: api.ImageProgress) -> None:
+            async with turn:
+                # gRPC can't write again after a cancelled write.
+                await uninterrupted(context.write(progress))
+
         async with AsyncExitStack() as stack:
-            first = await anext(aiter(request_iterator), api.BuildImageRequest())
-            settings = first.settings
-            async with _drain_on_error(context, request_iterator):
-                use_builder = self._builder.use(settings.confined_user_id)
-                builder = await stack.enter_async_context(use_builder)
-            async with self._store.scratch_dir() as folder:
-                sent = folder / "context.tar"
+            if settings.dockerfile_text:
+                folders = await stack.enter_async_context(ask_client(request_iterator, send))
+            else:
+                archive = await stack.enter_async_context(self._store.scratch_dir()) / "context.tar"
                 portions = (request.data async for request in request_iterator)
                 async with _drain_on_error(context, request_iterator):
                     await self._store.spool_upload(
-                        portions, sent, first.context_bytes, "the build context"
+                        portions, archive, first.context_bytes, "the build context"
                     )
-                await load_bases(builder, settings, folder, self._store, self._fetcher)
-                result = folder / "result.tar"
-                async with aclosing(builder.build(settings, sent, result)) as output:
-                    async for text in output:
-                        yield api.ImageProgress(text=text)
-                images = await self._store.load(result, list(settings.names))
-            yield api.ImageProgress(images=images)
+                folders = await finish_in_thread(unpack_context, archive, settings)
+            image = await self._builder.build_image(
+                settings, folders, lambda text: send(api.ImageProgress(text=text))
+            )
+        yield api.ImageProgress(images=[image])
 
     async def Config(
         self, request: api.ImageConfigRequest, context: Context
@@ -129,27 +131,6 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
         config = await asyncio.to_thread(self._store.read_config, request.digest)
         sizes = await asyncio.to_thread(self._store.layer_sizes, request.digest)
         return api.ImageConfigResponse(config=config, layer_bytes=sizes)
-
-
-async def load_bases(
-    builder: Builder,
-    settings: api.BuildSettings,
-    folder: Path,
-    store: ImageStore,
-    fetcher: ImageFetcher,
-) -> None:
-    """Load base images from the cluster into the builder, to avoid pulling them."""
-    for number, base in enumerate(settings.bases):
-        name, _, digest = base.rpartition("=")
-        archive = folder / f"base{number}.tar"
-        if digest and not settings.pull:
-            await fetcher.ensure_image(digest)
-            await store.save([(digest, [full_name(name)])], archive)
-        elif is_demo(name):
-            await write_demo_image(archive, full_name(name))
-        else:
-            continue
-        await builder.load_base(full_name(name), archive)
 
 
 @asynccontextmanager
@@ -166,9 +147,3 @@ async def _drain_on_error(context: Context, requests: AsyncIterator[Any]) -> Asy
         async for _ in requests:
             pass
         raise
-
-
-async def _prepend(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    yield first
-    async for data in rest:
-        yield data

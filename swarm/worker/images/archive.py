@@ -140,6 +140,19 @@ def write_manifest(layout: Layout, config: BinaryIO, layers: list[Descriptor]) -
     return {"mediaType": MANIFEST_TYPE, "digest": digest, "size": size}
 
 
+def write_pushed(layout: Layout, manifest: dict[str, Any]) -> Descriptor:
+    """Store a manifest for the blobs that Docker has pushed. Docker's own calls each layer gzip."""
+    config = manifest["config"]["digest"]
+    diff_ids: list[str] = layout.read_json(config)["rootfs"]["diff_ids"] or []
+    layers: list[Descriptor] = []
+    for layer, diff_id in zip(manifest["layers"] or (), diff_ids, strict=True):
+        digest, path = layer["digest"], layout.blob_path(layer["digest"])
+        kind = LAYER_TYPE + ("" if digest == diff_id else "+gzip" if _is_gzip(path) else "+zstd")
+        layers.append({"mediaType": kind, "digest": digest, "size": path.stat().st_size})
+    with layout.blob_path(config).open("rb") as file:
+        return write_manifest(layout, file, layers)
+
+
 def write_uncompressed(layout: Layout, image: StoredImage) -> Descriptor:
     """Store an image with uncompressed layers, and return the descriptor of its new manifest.
 

@@ -22,9 +22,9 @@ from swarm.model.limits import IMAGE_RELEASE_KEYS_MAX
 from swarm.model.reference import image_key, is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
-from swarm.worker.images.buildah import BuildahBuilder, ConnectBuild
+from swarm.worker.builds.node import ConnectBuild, NodeBuilder
+from swarm.worker.images.engine import ImageEngine, image_engine
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
-from swarm.worker.images.node_builder import NodeBuilder
 from swarm.worker.images.pulled import PulledImages, Puller
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import (
@@ -72,6 +72,7 @@ class NodeImages:
         self._to_keep: Sequence[str] = ()
         self._bundle = bundle
         self._runtime = runtime
+        self._engine = image_engine(runtime)
         self.fetcher = ImageFetcher(
             self.store,
             node_id,
@@ -85,10 +86,7 @@ class NodeImages:
             self._find_image,
             lambda address, node: node_channel(address, node, bundle()),
         )
-        self._buildah = BuildahBuilder(
-            layout.directory.parent / "builder", runtime.oci_program, connect_build, self.insecure
-        )
-        self.builder = NodeBuilder(runtime, self._buildah)
+        self.builder = NodeBuilder(runtime, self.store, self.fetcher, self.insecure, connect_build)
         self._keeping: dict[str, asyncio.Task[None]] = {}
         self._keeping_turns = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
         self._removing = asyncio.Lock()
@@ -101,11 +99,12 @@ class NodeImages:
     async def start(self) -> None:
         """Remove the leftovers of an earlier agent, and start collecting garbage."""
         await asyncio.to_thread(self.store.clear_scratch)
-        await self._buildah.remove_leftovers()
+        await self.builder.remove_leftovers()
         self._background.spawn(self._collect_garbage())
 
     async def close(self) -> None:
         await self._background.cancel()
+        await self.builder.close()
 
     def keep(self, digests: Sequence[str], forget: Sequence[str]) -> None:
         self._to_keep = digests
@@ -223,11 +222,11 @@ class NodeImages:
             digest = ""
         if not digest:
             return await self._from_registry(run)
-        if not self._runtime.capabilities.has_engine:
+        if self._engine is None:
             return run.with_image(f"{name}@{digest}")
         # With a tag, a deployer's "postgres:17@sha256:..." would become the engine's postgres:17.
         tag = "" if run.is_confined else name
-        return run.with_image(await self.load_into(self._runtime.images, tag, digest))
+        return run.with_image(await self.load_into(self._engine, tag, digest))
 
     async def fetch_image(self, reference: str, registry_auth: str) -> None:
         """Get the image of a task that will come to this node, so that it starts quickly."""
@@ -272,31 +271,29 @@ class NodeImages:
         if not digest:
             return run
         name, is_pinned, _ = run.container.image.partition("@")
-        if not self._runtime.capabilities.has_engine:
+        if self._engine is None:
             return run.with_image(f"{name}@{digest}")
         # A pull by digest gives no tag in Docker, because the tag may belong to a newer image.
         tag = "" if is_pinned else name
-        return run.with_image(await self.load_into(self._runtime.images, tag, digest))
+        return run.with_image(await self.load_into(self._engine, tag, digest))
 
-    async def load_into(self, engine: Images, name: str, digest: str) -> str:
+    async def load_into(self, engine: ImageEngine, name: str, digest: str) -> str:
         """Load an image into a container engine such as Docker, and return its image ID."""
         try:
             descriptor = self.store.get_descriptor(digest)
             image = await asyncio.to_thread(self.store.layout.read_image, descriptor)
         except ImageDamaged as error:
             raise RuntimeRefused(str(error), "image") from None
-        config = image.config_digest
-        if known_as := await _known_as(engine, config, digest):
+        # The classic store knows an image by its configuration, and containerd's by a manifest.
+        ids = dict.fromkeys((image.config_digest, image.digest, digest))
+        if known_as := await _known_as(engine, *ids):
             return known_as
         async with self._into_engine:
-            if known_as := await _known_as(engine, config, digest):
+            if known_as := await _known_as(engine, *ids):
                 return known_as
-            async with self.store.scratch_dir() as folder:
-                archive = folder / "archive.tar"
-                # Docker refuses to load a name without a tag, so `short_name` adds ":latest".
-                await self.store.save([(digest, [short_name(name)] if name else [])], archive)
-                await engine.load(archive)
-            if known_as := await _known_as(engine, config, digest):
+            # Docker refuses a name without a tag, so `short_name` adds ":latest".
+            await engine.copy_in(self.store, image, short_name(name) if name else "")
+            if known_as := await _known_as(engine, *ids):
                 return known_as
             raise RuntimeFailed(f"Docker has loaded image {digest}, but can't find it.")
 

@@ -28,7 +28,7 @@ from swarm.model.limits import PULLED_COPY_S_MAX
 from swarm.model.manifests import proven_configs
 from swarm.model.reference import image_key, parse
 from swarm.worker.actions import CONTAINER_ACTIONS
-from swarm.worker.images.builders import image_engine
+from swarm.worker.images.engine import image_engine
 from swarm.worker.images.fetcher import TICKET, OpenChannel, UnknownImage
 from swarm.worker.images.registry import (
     RegistryUnreachable,

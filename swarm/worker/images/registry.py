@@ -21,7 +21,7 @@ from swarm.model.login import Login
 from swarm.model.reference import parse
 from swarm.model.runtimes import needs_containers_message
 from swarm.worker.images.archive import pack_folder
-from swarm.worker.images.builders import ImageEngine, image_engine
+from swarm.worker.images.engine import ImageEngine, image_engine
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
 LOGIN_WORDS = (
@@ -36,7 +36,7 @@ _MISSING_WORDS = ("manifest unknown", "name unknown", "not found", "statuscode: 
 # Docker Hub gives these same errors for private images and for images that don't exist.
 _DENIED_WORDS = (": denied", "is denied", "statuscode: 403")
 RATE_LIMIT_WORDS = ("toomanyrequests", "too many requests")
-# Docker, skopeo and buildah all report these errors in the words of Go's standard library.
+# Docker and skopeo both report these errors in the words of Go's standard library.
 _TLS_FAILURE = re.compile(
     r"https://(?P<host>[^/\s]+)/\S*: (tls: [^:]*: )?(http: server gave HTTP response to HTTPS"
     r"|tls: first record does not look like a TLS|x509: (?P<reason>[^\"(]*))"
@@ -102,11 +102,16 @@ async def pull_into_engine(engine: ImageEngine, reference: str, registry_auth: s
 
 
 async def pull_with_skopeo(
-    reference: str, registry_auth: str, archive: Path, insecure: InsecureRegistries
+    reference: str,
+    registry_auth: str,
+    archive: Path,
+    insecure: InsecureRegistries,
+    platform: str = "",
 ) -> None:
+    """Pull an image into an archive. `platform` is OS/ARCHITECTURE[/VARIANT], or "" for ours."""
     # skopeo's own archive formats either refuse zstd or change the image's configuration.
     with tempfile.TemporaryDirectory(dir=archive.parent) as name:
-        await _skopeo_copy(reference, registry_auth, Path(name), insecure)
+        await _skopeo_copy(reference, registry_auth, Path(name), insecure, platform)
         try:
             await finish_in_thread(pack_folder, Path(name), archive)
         except (ImageDamaged, *MALFORMED) as error:
@@ -116,17 +121,19 @@ async def pull_with_skopeo(
 
 
 async def _skopeo_copy(
-    reference: str, registry_auth: str, folder: Path, insecure: InsecureRegistries
+    reference: str, registry_auth: str, folder: Path, insecure: InsecureRegistries, platform: str
 ) -> None:
     image = parse(reference).with_default_tag()
     source = f"{image.name}@{image.digest}" if image.digest else f"{image.name}:{image.tag}"
     registry = image.domain
     # Without this flag, registries.conf decides. It may name a mirror that has no TLS.
     flags = ["--src-tls-verify=false"] if await asyncio.to_thread(insecure.allows, registry) else []
-    with auth_file(decode_logins({registry: registry_auth})) as logins:
+    parts = zip(("os", "arch", "variant"), platform.split("/"), strict=False)
+    overrides = [f"--override-{name}={value}" for name, value in parts if value]
+    with _auth_file(decode_logins({registry: registry_auth})) as logins:
         process = await asyncio.create_subprocess_exec(
             # Put temporary files beside the folder, so they are removed even if skopeo is killed.
-            "skopeo", "--tmpdir", str(folder.parent),
+            "skopeo", "--tmpdir", str(folder.parent), *overrides,
             "copy", "--quiet", "--retry-times=0", f"--authfile={logins}", *flags,
             "--dest-decompress", f"docker://{source}", f"dir:{folder}",
             stdout=PIPE, stderr=PIPE,
@@ -147,8 +154,8 @@ async def _skopeo_copy(
 
 
 @contextmanager
-def auth_file(logins: Mapping[str, Login]) -> Generator[str]:
-    """Yield the path of a credentials file for skopeo or buildah, which exists only in memory."""
+def _auth_file(logins: Mapping[str, Login]) -> Generator[str]:
+    """Yield the path of a credentials file for skopeo, which exists only in memory."""
     auths = {
         registry: {"identitytoken": login.identity_token}
         if login.identity_token
@@ -159,8 +166,6 @@ def auth_file(logins: Mapping[str, Login]) -> Generator[str]:
     try:
         os.fchmod(descriptor, 0o600)
         os.write(descriptor, json.dumps({"auths": auths}).encode())
-        # Pass a /proc path instead of an inherited file descriptor, which would leak into the
-        # build's RUN steps.
         yield f"/proc/{os.getpid()}/fd/{descriptor}"
     finally:
         os.close(descriptor)

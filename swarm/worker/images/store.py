@@ -9,7 +9,6 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 from swarm import api
 from swarm.host.trees import remove_tree
@@ -19,7 +18,6 @@ from swarm.images.former import is_former, record_names
 from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
 from swarm.images.pieces import PartialBlob
 from swarm.images.room import check_more, check_room
-from swarm.model.manifests import media_type_of
 from swarm.model.reference import parse
 from swarm.worker.images.archive import Loaded, load_archive, save_archives, write_uncompressed
 from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused
@@ -218,7 +216,7 @@ class ImageStore:
 
     async def adopt_image(self, image: api.Image) -> None:
         """Register a downloaded image, or raise RuntimeFailed if it is invalid."""
-        descriptor: Descriptor = {"digest": image.id, **self._type_and_size(image.id)}
+        descriptor = self.layout.describe_manifest(image.id)
 
         def hold() -> None:
             self.layout.read_image(descriptor)
@@ -229,10 +227,6 @@ class ImageStore:
         except (ImageDamaged, *MALFORMED) as error:
             raise RuntimeFailed(f"image {image.id} can't be used: {error}") from None
         self.changed()
-
-    def _type_and_size(self, digest: str) -> dict[str, Any]:
-        size = self.layout.blob_path(digest).stat().st_size
-        return {"mediaType": media_type_of(self.layout.read_json(digest)), "size": size}
 
     async def list_images(self) -> list[LocalImage]:
         return await asyncio.to_thread(lambda: list(map(self._to_local, self.layout.read_index())))

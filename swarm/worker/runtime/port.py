@@ -535,7 +535,7 @@ class Runtime(Protocol):
 
     @property
     def oci_program(self) -> str:
-        """The OCI runtime in which buildah and its steps run."""
+        """The OCI runtime in which the builder and its steps run."""
         return "runc"
 
     @property

@@ -29,7 +29,7 @@ from tests.support.stacks_with_users import MARKER, spec_of
 from tests.support.waiting import until
 from tests.unit.manager.core.rights.test_ways_out import ALWAYS_REFUSED, NEEDS_HOST_ACCESS
 
-pytestmark = needs("buildah", "busybox", "docker")
+pytestmark = needs("dockerd", "busybox", "docker")
 
 CONTROL = DESCRIPTOR.services_by_name["Control"]
 BANK = f"""

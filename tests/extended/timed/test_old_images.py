@@ -21,7 +21,7 @@ def docker(*words: str) -> str:
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 
-@needs("buildah")
+@needs("dockerd")
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("runtime", ["oci", "docker"])
 def test_full_disk_keeps_only_images_for_a_rollback(

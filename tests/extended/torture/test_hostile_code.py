@@ -25,7 +25,7 @@ from tests.support.networks.callers import QUERY_TIMEOUT_S
 from tests.support.networks.lab import STATE, Lab, Node, Task, start_lab
 from tests.support.waiting import WAIT_S
 
-pytestmark = needs("buildah")
+pytestmark = needs("dockerd")
 
 ATTACK_S = 60
 HEARTBEAT_S = 1.0

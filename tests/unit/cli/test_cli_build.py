@@ -14,49 +14,90 @@ from swarm.client.registry_logins import RegistryLogins
 from swarm.model.login import Login
 
 
-def test_a_dockerfile_from_stdin(tmp_path, manager, swarmctl, monkeypatch):
-    (tmp_path / "a").write_text("a")
-    sent: dict[str, bytes] = {}
+class Node:
+    """Asks a client for its whole context. The Dockerfile has the key "dockerfile" in `files`."""
 
-    def converse(_client, settings, archive, *_, **__):
-        with tarfile.open(fileobj=archive) as tar:
-            names = tar.getnames()
-            dockerfile = tar.extractfile(settings.dockerfile)
-            assert dockerfile is not None
-            sent.update(dict.fromkeys(names, b""), dockerfile=dockerfile.read())
-        return api.Image(config_digest="sha256:1")
+    def __init__(self) -> None:
+        self.settings = api.BuildSettings()
+        self.files: dict[str, bytes] = {}
+        self.failing_output = ""
 
-    monkeypatch.setattr("swarm.client.operations.builds._run_build", converse)
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"FROM scratch\nCOPY a /\n")))
-    done = swarmctl(
-        "build", "--rm", "--progress=plain", "--load", "-q", "-t", "x", "-f", "-", str(tmp_path)
-    )
-    assert (done.code, done.out, done.err) == (0, "sha256:1\n", "")
-    assert sent["dockerfile"] == b"FROM scratch\nCOPY a /\n"
-    assert "a" in sent
+    def build(self, requests):
+        self.settings = next(requests).settings
+        if self.failing_output:
+            yield api.ImageProgress(text=self.failing_output)
+            raise SwarmError("exit code: 3")
+        yield api.ImageProgress(query={"listing": {}})
+        names = [entry.path.decode() for entry in next(requests).answer.entries]
+        yield api.ImageProgress(query={"contents": {"positions": range(len(names))}})
+        chunks = next(requests).answer.chunks
+        self.files |= {names[chunk.position]: chunk.data for chunk in chunks if chunk.data}
+        self.files["dockerfile"] = self.settings.dockerfile_text
+        yield api.ImageProgress(images=[api.Image(config_digest="sha256:1")])
 
 
 @pytest.fixture
-def sent(monkeypatch) -> dict[str, bytes]:
-    """Capture the files uploaded for a build. The Dockerfile has the key "dockerfile"."""
-    files: dict[str, bytes] = {}
-
-    def converse(_client, settings, archive, *_, **__):
-        with tarfile.open(fileobj=archive) as tar:
-            for name in tar.getnames():
-                file = tar.extractfile(name)
-                key = "dockerfile" if name == settings.dockerfile else name
-                files[key] = file.read() if file is not None else b""
-        return api.Image(config_digest="sha256:1")
-
-    monkeypatch.setattr("swarm.client.operations.builds._run_build", converse)
-    return files
+def node(manager, monkeypatch) -> Node:
+    node = Node()
+    manager.info.queries_build_contexts = True
+    monkeypatch.setattr("swarm.client.client.Images.build", node.build)
+    return node
 
 
-def test_dockerfile_may_be_named_in_lowercase(sent, tmp_path):
-    (tmp_path / "dockerfile").write_text("FROM lower\n")
-    build_image(None, api.BuildSettings(), tmp_path, None)
+@pytest.fixture
+def client(node, manager):
+    return SimpleNamespace(images=node, daemon=SimpleNamespace(info=lambda: manager.info))
+
+
+@pytest.fixture
+def sent(node) -> dict[str, bytes]:
+    return node.files
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (tmp_path / "context").mkdir()
+    return tmp_path / "context"
+
+
+def test_a_dockerfile_from_stdin(folder, sent, swarmctl, monkeypatch):
+    (folder / "a").write_text("a")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"FROM scratch\nCOPY a /\n")))
+    done = swarmctl(
+        "build", "--rm", "--progress=plain", "--load", "-q", "-t", "x", "-f", "-", str(folder)
+    )
+    assert (done.code, done.out, done.err) == (0, "sha256:1\n", "")
+    assert sent == {"dockerfile": b"FROM scratch\nCOPY a /\n", "a": b"a"}
+
+
+def test_dockerfile_may_be_named_in_lowercase(client, sent, folder):
+    (folder / "dockerfile").write_text("FROM lower\n")
+    build_image(client, api.BuildSettings(), folder, None)
     assert sent == {"dockerfile": b"FROM lower\n"}
+
+
+def test_manager_of_the_last_release_gets_an_archive(client, manager, folder):
+    def build(requests):
+        first, *rest = requests
+        with tarfile.open(fileobj=io.BytesIO(b"".join(one.data for one in rest))) as tar:
+            assert tar.getnames() == ["a", first.settings.dockerfile]
+        yield api.ImageProgress(images=[api.Image()])
+
+    manager.info.queries_build_contexts, client.images.build = False, build
+    (folder / "a").write_text("a")
+    (folder / "Dockerfile").write_text("FROM b\n")
+    build_image(client, api.BuildSettings(), folder)
+    with pytest.raises(SwarmError, match="too old for additional contexts"):
+        build_image(client, api.BuildSettings(), folder, contexts={"b": str(folder)})
+
+
+def test_additional_context_is_a_folder_or_an_image(node, swarmctl, folder):
+    (folder / "Dockerfile").write_text("FROM a\nCOPY --from=b . /\n")
+    flags = ("--build-context=a=docker-image://c:1", f"--build-context=b={folder}")
+    assert swarmctl("build", *flags, str(folder)).code == 0
+    assert (node.settings.contexts, node.settings.bases) == ({"a": "c:1", "b": ""}, ["c:1"])
+    refused = swarmctl("build", "--build-context=b=https://example.com/b.git", str(folder))
+    assert '"b" must be a folder on this machine' in refused.err
 
 
 def test_build_from_stdin_dockerfile_without_a_context(sent, manager, swarmctl, monkeypatch):
@@ -78,7 +119,7 @@ def test_a_whole_context_from_stdin(sent, manager, swarmctl, monkeypatch):
     packed.seek(0)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(packed))
     assert swarmctl("build", "-q", "-f", "my.Dockerfile", "-").out == "sha256:1\n"
-    assert sent == {"dockerfile": b"FROM scratch\n", "a": b"1"}
+    assert sent == {"a": b"1"} | dict.fromkeys(("dockerfile", "my.Dockerfile"), b"FROM scratch\n")
 
 
 def test_flags_of_other_builders_are_reported_unsupported(swarmctl):
@@ -86,20 +127,15 @@ def test_flags_of_other_builders_are_reported_unsupported(swarmctl):
     assert (done.code, done.err) == (125, "--ssh is not supported yet\n")
 
 
-def test_secrets_come_from_files_and_variables(tmp_path, manager, swarmctl, monkeypatch):
-    (tmp_path / "Dockerfile").write_text("FROM scratch\n")
-    (tmp_path / "key").write_bytes(b"\0key")
-    asked: list[api.BuildSettings] = []
-    monkeypatch.setattr(
-        "swarm.client.operations.builds._run_build",
-        lambda _, settings, *__, **___: asked.append(settings),
-    )
+def test_secrets_come_from_files_and_variables(folder, node, swarmctl, monkeypatch):
+    (folder / "Dockerfile").write_text("FROM scratch\n")
+    (folder / "key").write_bytes(b"\0key")
     monkeypatch.setenv("TOKEN", "hush")
-    monkeypatch.chdir(tmp_path)
+    monkeypatch.chdir(folder)
     secrets = ("id=a,src=key", "id=b,env=TOKEN", "id=TOKEN", "id=key", "type=env,id=c,src=TOKEN")
     swarmctl("build", "--pull", "--platform=linux/arm64", *(f"--secret={s}" for s in secrets), ".")
-    assert (asked[0].pull, asked[0].platform) == (True, "linux/arm64")
-    assert asked[0].secrets == {
+    assert (node.settings.pull, node.settings.platform) == (True, "linux/arm64")
+    assert node.settings.secrets == {
         **dict.fromkeys(("a", "key"), b"\0key"),
         **dict.fromkeys(("b", "TOKEN", "c"), b"hush"),
     }
@@ -116,24 +152,19 @@ def test_secrets_come_from_files_and_variables(tmp_path, manager, swarmctl, monk
         "#5 [b 2/2] RUN eval \"$(printf %b 'exit 3\\n')\"\n#5 ERROR\n#6 [a 1/2] FROM a\n#6 DONE\n",
     ],
 )
-def test_failed_step_is_named_as_it_was_written(announced, tmp_path):
-    def build(_requests):
-        yield api.ImageProgress(text=announced)
-        raise SwarmError("exit code: 3")
-
-    (tmp_path / "Dockerfile").write_text("FROM a\n\nRUN <<END\nexit 3\nEND\n")
-    client = SimpleNamespace(images=SimpleNamespace(build=build))
+def test_failed_step_is_named_as_it_was_written(announced, node, client, folder):
+    node.failing_output = announced
+    (folder / "Dockerfile").write_text("FROM a\n\nRUN <<END\nexit 3\nEND\n")
     with pytest.raises(SwarmError, match="Dockerfile:3: RUN <<END: exit code: 3"):
-        build_image(client, api.BuildSettings(), tmp_path, None)
+        build_image(client, api.BuildSettings(), folder, None)
 
 
-def test_only_the_logins_of_base_images_are_sent(tmp_path, monkeypatch):
-    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
-    monkeypatch.setattr("swarm.client.operations.builds._run_build", lambda *_, **__: None)
+def test_only_the_logins_of_base_images_are_sent(client, folder, monkeypatch):
+    monkeypatch.setenv("DOCKER_CONFIG", str(folder))
     for server in ("a.example", "b.example"):
         RegistryLogins(os.environ).store(server, Login("me", server))
     settings = api.BuildSettings()
-    build_image(None, settings, tmp_path, None, inline="FROM a.example/x\nFROM alpine\nFROM $X\n")
+    build_image(client, settings, folder, None, inline="FROM a.example/x\nCOPY --from=alpine / /\n")
     assert settings.registry_auths == {"a.example": Login("me", "a.example").to_header("a.example")}
 
 
@@ -147,11 +178,10 @@ def test_only_the_logins_of_base_images_are_sent(tmp_path, monkeypatch):
         ("", "FROM a AS on-arm64\nFROM on-$TARGETARCH\n", ["a"]),
     ],
 )
-def test_base_images_match_the_build_platform(target, text, bases, tmp_path, monkeypatch):
-    monkeypatch.setattr("swarm.client.operations.builds._run_build", lambda *_, **__: None)
+def test_base_images_match_the_build_platform(target, text, bases, client, folder):
     own = api.NodeView()
     own.node.description.platform.architecture = "aarch64"
-    client = SimpleNamespace(nodes={"self": own})
+    client.nodes = {"self": own}
     settings = api.BuildSettings(platform=target)
-    build_image(client, settings, tmp_path, None, inline=text)
+    build_image(client, settings, folder, None, inline=text)
     assert settings.bases == bases

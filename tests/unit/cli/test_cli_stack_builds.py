@@ -9,6 +9,7 @@ import grpc
 import pytest
 
 from swarm import api
+from swarm.client.operations import build_digests
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import images, stack
@@ -72,8 +73,7 @@ class Builder:
         return image
 
     def BuildImage(self, requests, context):
-        first, *_data = requests
-        settings = first.settings
+        settings = next(requests).settings
         yield api.ImageProgress(text=f"{self.output}building\n")
         if settings.names[0] == self.failing:
             context.abort(grpc.StatusCode.INVALID_ARGUMENT, "it failed")
@@ -115,7 +115,7 @@ def builder(tmp_path, monkeypatch, manager_class, request) -> Builder:
     made = Builder(lambda *words: request.getfixturevalue("swarmctl")(*words))
     for name in ("BuildImage", "ListImages", "GetImage", "TagImage", "DeployStack", "Plan"):
         monkeypatch.setattr(manager_class, name, getattr(made, name))
-    request.getfixturevalue("manager")
+    request.getfixturevalue("manager").info.queries_build_contexts = True
     for name, text in FILES.items():
         (tmp_path / "shop" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "shop" / name).write_text(text)
@@ -281,3 +281,47 @@ def test_plan_names_a_change_that_touches_no_service(builder):
     builder.run(*DEPLOY)
     Path("compose.yaml").write_text(SHOP + "networks: {default: {labels: [a=2]}}")
     assert builder.plan(*DEPLOY) == ([], ["default"])
+
+
+WITH_CONTEXTS = """\
+name: shop
+services:
+  web: {build: {context: web, additional_contexts: [lib=./lib, "python=service:db"]}}
+  db: {build: {context: ., dockerfile: db/Dockerfile}, profiles: [never]}
+"""
+
+
+def test_change_in_an_additional_context_builds_again(builder):
+    Path("compose.yaml").write_text(WITH_CONTEXTS)
+    Path("web/Dockerfile").write_text("FROM python\nCOPY --from=lib used /\n")
+    Path("lib").mkdir()
+    assert builder.run(*UP) == ["db", "web"]
+    base = images.find(builder.cluster.store, "shop-db")
+    assert builder.built[-1].contexts == {"lib": "", "python": f"shop-db@{base.id}"}
+    for changed, built in (
+        ("lib/other", []),
+        ("lib/used", ["web"]),
+        ("db/settings", ["db", "web"]),
+    ):
+        Path(changed).write_text("2")
+        assert builder.run(*UP) == built
+
+
+@pytest.mark.parametrize(("other", "error"), [("web", "in a circle"), ("none", "has no build")])
+def test_context_must_name_another_built_service(builder, other, error):
+    Path("compose.yaml").write_text(WITH_CONTEXTS.replace("service:db", f"service:{other}"))
+    assert error in builder.swarmctl(*UP).err
+
+
+def test_large_unchanged_file_is_read_only_once(builder, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(build_digests, "_SETTLED_S", -1)
+    Path("web/model").write_bytes(bytes(5 << 20))
+    os.utime("web/main.py", (1, 1))
+    builder.run(*DEPLOY)
+    read, digest_file = set(), build_digests._digest_file
+    monkeypatch.setattr(build_digests, "_digest_file", lambda f: read.add(f.name) or digest_file(f))
+    Path("web/main.py").write_text("2")
+    os.utime("web/main.py", (1, 1))
+    assert builder.run(*DEPLOY) == ["web"]
+    assert read == {"main.py", "web/main.py"}

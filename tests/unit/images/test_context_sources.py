@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.images.context_sources import ContextSources
+from swarm.images.context_sources import ContextSources, list_sources
 from swarm.images.dockerfile import parse
 
 FILES = ["a.py", "b c", "src/a.py", "src/b.txt"]
@@ -27,5 +27,11 @@ FILES = ["a.py", "b c", "src/a.py", "src/b.txt"]
     ],
 )
 def test_dockerfile_reads_only_its_sources(line, read):
-    sources = ContextSources(parse(f"FROM x\n{line}\n"))
+    sources = ContextSources(list_sources(parse(f"FROM x\n{line}\n")))
     assert list(filter(sources.includes, FILES)) == read
+
+
+def test_each_context_has_its_own_sources():
+    text = "FROM root\nCOPY a /\nCOPY --from=lib b /\nRUN --mount=from=lib,source=c,dst=/c make\n"
+    found = [list_sources(parse(text), name) for name in ("", "lib", "root", "unused")]
+    assert found == [["a"], ["b", "c"], ["."], []]

@@ -1,8 +1,8 @@
-"""Test finding the base images and line numbers in a Dockerfile."""
+"""Test finding the instructions and their lines in a Dockerfile."""
 
 import pytest
 
-from swarm.images.dockerfile import DockerfileError, base_images, line_of, parse
+from swarm.images.dockerfile import DockerfileError, line_of, parse
 
 TEXT = r"""# syntax=docker/dockerfile:1
 ARG TAG=3.8-slim
@@ -36,32 +36,6 @@ def test_instructions_with_their_lines() -> None:
     assert line_of(found, 'CMD ["run"]') == 18
     assert line_of(found, "RUN apt-get update &&     apt-get install -y       git") == 7
     assert line_of(found, "RUN something else") == 0
-
-
-def test_base_images_exclude_the_files_own_stages() -> None:
-    assert base_images(parse(TEXT), {}) == ["python:3.8-slim", "nginx:1", "alpine"]
-    assert base_images(parse(TEXT), {"TAG": "3.9", "OTHER": "x/y"}) == [
-        "python:3.9",
-        "nginx:1",
-        "x/y",
-    ]
-
-
-@pytest.mark.parametrize(
-    ("text", "names"),
-    [
-        ("ARG V=3.12\nARG BASE=python:${V}-slim\nFROM $BASE\n", ["python:3.12-slim"]),
-        ("ARG V=3 W='4'\nFROM a:$V\nFROM b:$W\n", ["a:3", "b:4"]),
-        ("FROM\ta\nRUN\tx\nFROM\\\n  b\n", ["a", "b"]),
-        ("FROM a\nRUN echo $((1<<20)) <<<word\nFROM b\n", ["a", "b"]),
-        (
-            "FROM a\nCOPY <<'END' /x\nFROM no\nEND\nRUN 3<<-X cat\nFROM no\n\tX\nFROM b\n",
-            ["a", "b"],
-        ),
-    ],
-)
-def test_base_images_are_found_in_any_notation(text: str, names: list[str]) -> None:
-    assert base_images(parse(text), {}) == names
 
 
 @pytest.mark.parametrize(

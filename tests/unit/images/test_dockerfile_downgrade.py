@@ -2,8 +2,8 @@
 
 import pytest
 
-from swarm.images.dockerfile import DockerfileError, base_images, parse
-from swarm.images.downgrade import downgrade
+from swarm.images.dockerfile import DockerfileError, parse
+from swarm.images.downgrade import downgrade, find_misread, without_official_syntax
 from tests.support.heredocs import HEREDOCS, run_heredoc
 
 
@@ -19,7 +19,7 @@ def test_instructions_keep_their_lines_and_other_flags():
         "RUN --mount=type=cache,target=/c <<E\nmake\nE\n"
         'COPY --link --chmod=644 `\n  ["a  b", "/"]\nADD --link=true x /\nRUN ln --link x\n'
     )
-    assert downgrade(text, {}).text == (
+    assert downgrade(without_official_syntax(text), {}).text == (
         "# escape=`\n\nFROM a\n"
         "RUN --mount=type=cache,target=/c eval \"$(printf %b 'make\\n')\"\n\n\n"
         'COPY --chmod=644 ["a  b", "/"]\n\nADD x /\nRUN ln --link x\n'
@@ -30,16 +30,13 @@ def test_instructions_keep_their_lines_and_other_flags():
     "text",
     [
         "FROM a\r\nRUN make",
-        "# syntax=docker/dockerfile:1\nFROM a\nCOPY --chmod=+x b /\n",
-        "# syntax=docker/dockerfile:1\nFROM a\nADD https://example.com/b.git#v1 /b\n",
         "# syntax=example.com/other\nFROM a\n",
         "FROM a\nCOPY <<E /file\nRUN <<X $UNKNOWN\nE\n",
-        "FROM a\nRUN <<E\n",
         "FROM a\nCOPY <<E other /folder/\nE\n",
     ],
 )
 def test_other_dockerfiles_are_unchanged(text):
-    assert downgrade(text, {}).text == text
+    assert downgrade(without_official_syntax(text), {}).text == text
 
 
 @pytest.mark.parametrize(
@@ -67,44 +64,34 @@ def test_copied_heredoc_is_rewritten_only_if_certain(before, written, content):
         return
     [(path, file)] = older.files.items()
     assert file == f"{content}\n"
-    assert parse(older.text)[-1].rest == f"--from={older.files_image} {path} /file"
-    assert downgrade(text, {"GIVEN": "yes"}, pull=True).text == text
+    assert parse(older.text)[-1].rest == f"--from=here-documents {path} /file"
+
+
+def test_known_variables_in_flags_are_expanded():
+    text = "FROM a\nARG C=/c M=644\nRUN --mount=type=cache,target=$C make\nCOPY --chmod=$M a /\n"
+    *_, run, copy = parse(downgrade(text, {}).text)
+    assert (run.rest, copy.rest) == ("--mount=type=cache,target=/c make", "--chmod=644 a /")
 
 
 @pytest.mark.parametrize(
-    ("before", "written", "older"),
+    ("line", "known_since"),
     [
-        ("WORKDIR /a", "type=bind,source=x,target=x", "type=bind,source=x,target=/a/x"),
-        ("ENV A=/a\nWORKDIR $A\nWORKDIR b/", "target=.,rw", "type=bind,target=/a/b,rw"),
-        ("WORKDIR /a\nFROM first", "dst=../c,type=cache", "type=cache,dst=/c"),
-        ("ARG C=/c", "type=cache,target=$C,id=${C}-$X", "type=cache,target=/c,id=${C}-$X"),
-        ("WORKDIR /a\nWORKDIR $HOME", "type=cache,target=c", "type=cache,target=c"),
-        ("", "type=secret,id=s,required", "type=secret,id=s,required=true"),
-        ("FROM b", "from=First,dst=/B", "type=bind,from=first,dst=/B"),
-        ("WORKDIR relative", "type=cache,target=c", "type=cache,target=c"),
-        ('ARG C="/c d"', "type=cache,target=$C", "type=cache,target=$C"),
+        ("RUN --mount=type=cache,target=$HOME/.cache make", 42),
+        ("COPY <<E /file\n$HOME\nE", 42),
+        ("ADD https://example.com/b.git#v1 /b", 44),
+        ("COPY --chown=1 --chmod=a+x b /", 48),
+        ("ONBUILD COPY --chmod=$MODE b /", 48),
     ],
 )
-def test_mount_is_spelled_for_older_builders(before, written, older):
-    text = downgrade(f"FROM a AS first\n{before}\nRUN --mount={written} make\n", {}).text
-    assert parse(text)[-1].rest == f"--mount={older} make"
-
-
-def test_stage_names_become_lower_case():
-    text = "FROM a:RC AS Up\nFROM UP\nCOPY --from=uP A B\nCOPY --from=b:RC A B\n"
-    assert downgrade(text, {}).text == (
-        "FROM a:RC AS up\nFROM up\nCOPY --from=up A B\nCOPY --from=b:RC A B\n"
-    )
+def test_instruction_is_misread_only_by_older_engines(line, known_since):
+    instructions = parse(f"FROM a\nCOPY --chmod=0644 .git /\nRUN --mount=dst=/a echo $A\n{line}\n")
+    assert find_misread(instructions, (1, known_since - 1)) == instructions[-1]
+    assert find_misread(instructions, (1, known_since)) is None
 
 
 def test_heredoc_without_an_end_is_refused():
     with pytest.raises(DockerfileError, match="2: unterminated heredoc"):
         parse("FROM a\nRUN <<E\nmake\n E\n")
-
-
-def test_images_that_run_mounts_are_base_images():
-    text = "FROM a AS s\nFROM s\nRUN --mount=from=b,dst=/b --mount=type=bind,from=s cp --from=c\n"
-    assert base_images(parse(text), {}) == ["a", "b"]
 
 
 def test_inline_file_gets_automatic_arguments():

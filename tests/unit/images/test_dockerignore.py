@@ -43,7 +43,14 @@ def test_exception_pattern_keeps_one_folder() -> None:
     ignore = Ignore("*\n!src\n")
     assert ignore.matches("README")
     assert not ignore.matches("src/main.py")
-    assert ignore.has_exceptions
+
+
+@pytest.mark.parametrize(
+    ("exception", "is_searched"),
+    [("a/b/c", True), ("a/*/c", True), ("**/c", True), ("a/bc/d", False), ("README", False)],
+)
+def test_ignored_folder_is_searched_only_for_exceptions(exception: str, is_searched: bool) -> None:
+    assert Ignore(f"a\n!{exception}\n").may_include_below("a/b") is is_searched
 
 
 def test_a_bad_pattern_is_named_by_its_line() -> None:

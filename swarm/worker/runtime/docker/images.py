@@ -1,10 +1,11 @@
-"""Loads, saves, pulls and builds images through the Docker Engine API."""
+"""Loads, saves, pulls and copies images through the Docker Engine API."""
 
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -12,13 +13,17 @@ import aiohttp
 from aiodocker import Docker, DockerError
 
 from swarm import api
-from swarm.images.layout import COPY_BYTES
-from swarm.worker.images.archive import read_chunks
-from swarm.worker.images.builders import ImageEngine
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
+from swarm.images.layout import COPY_BYTES, StoredImage
+from swarm.worker.images.archive import Loaded, read_chunks, save_archives, write_pushed
+from swarm.worker.images.engine import ImageEngine
 from swarm.worker.images.registry import decode_login
+from swarm.worker.images.store import ImageStore
+from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.runtime.docker import errors
 from swarm.worker.runtime.docker.added_images import AddedImages
-from swarm.worker.runtime.docker.build import DockerBuild
+from swarm.worker.runtime.docker.loopback_registry import open_registry
+from swarm.worker.runtime.docker.podman import is_podman
 from swarm.worker.runtime.docker.space import BuildCache, image_parts, read_usage
 from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused, Storage
 
@@ -27,18 +32,21 @@ class DockerImages(ImageEngine):
     """A client for Docker's image store and builder.
 
     Other programs may use the same Docker, so the node records what it adds in the folder
-    `records`, and removes only that.
+    `records`, and removes only that. `sandbox_network` is set for an engine in a sandbox.
     """
 
-    def __init__(self, docker: Docker, records: Path) -> None:
-        self._docker = docker
+    def __init__(
+        self, docker: Docker, records: Path, sandbox_network: Namespace | None = None
+    ) -> None:
+        self.sandbox_network = sandbox_network
+        self.docker = docker
         self._added = AddedImages(docker, records / "added")
         self._cache = BuildCache(docker, records / "builds")
 
     async def has(self, reference: str) -> bool:
         async with errors.engine_errors(f'look for image "{reference}"'):
             try:
-                await self._docker.images.inspect(reference)
+                await self.docker.images.inspect(reference)
             except DockerError as error:
                 if error.status in (400, 404):
                     return False
@@ -68,24 +76,23 @@ class DockerImages(ImageEngine):
         async with errors.engine_errors("remove images"):
             # Measuring can take minutes, so it is skipped if no image is likely to go.
             is_worth_it = any([await self._added.is_unused(image) for image in images])
-            before = await read_usage(self._docker, "image") if is_worth_it else None
+            before = await read_usage(self.docker, "image") if is_worth_it else None
             removed = [image for image in images if await self._added.remove(image)]
             if before is None or not removed:
                 return removed, 0
-            after = await read_usage(self._docker, "image")
+            after = await read_usage(self.docker, "image")
         # Other programs may have removed their images at the same time.
         removed_ids = {image.id for image in removed}
         bytes_max = sum(row["Size"] for row in before["Images"] or () if row["Id"] in removed_ids)
         return removed, max(0, min(bytes_max, before["LayersSize"] - after["LayersSize"]))
 
-    async def prune_cache(self, *, every: bool) -> int:
-        del every  # Base images are ordinary images in Docker.
+    async def prune_cache(self) -> int:
         async with errors.engine_errors("prune the build cache"):
             return await self._cache.prune()
 
     async def measure_storage(self, volume_names: Collection[str]) -> Storage:
         async with errors.engine_errors("measure Docker's files"):
-            usage = await read_usage(self._docker)
+            usage = await read_usage(self.docker)
             volumes = [row for row in usage["Volumes"] or () if row["Name"] in volume_names]
             return Storage(
                 image_parts(usage, {image.id for image in await self._added.list_added()}),
@@ -99,7 +106,7 @@ class DockerImages(ImageEngine):
             # aiodocker has no type annotations for `import_image`.
             pieces = cast(
                 "AsyncIterator[dict[str, Any]]",
-                self._docker.images.import_image(read_chunks(archive), stream=True),
+                self.docker.images.import_image(read_chunks(archive), stream=True),
             )
             async for piece in pieces:
                 said = str(piece.get("stream", ""))
@@ -126,7 +133,7 @@ class DockerImages(ImageEngine):
             raise RuntimeRefused(f'Image "{reference}" is not on this node.', "image")
         exported = cast(
             "AbstractAsyncContextManager[aiohttp.StreamReader]",
-            self._docker.images.export_image(reference),
+            self.docker.images.export_image(reference),
         )
         async with errors.engine_errors(f'save image "{reference}"'), exported as content:
             file = await asyncio.to_thread(archive.open, "wb")
@@ -136,7 +143,7 @@ class DockerImages(ImageEngine):
             finally:
                 await asyncio.to_thread(file.close)
 
-    async def pull(self, reference: str, registry_auth: str) -> None:
+    async def pull(self, reference: str, registry_auth: str, platform: str = "") -> None:
         """Pull an image from its registry.
 
         Raise RuntimeRefused for a bad name or login, and RuntimeFailed if a retry may succeed.
@@ -148,26 +155,93 @@ class DockerImages(ImageEngine):
             name = f"docker.io/library/{reference}"
         async with self._record_added(pulled=True) as references:
             try:
-                async for _ in self._docker.images.pull(name, auth=auth, stream=True):
+                async for _ in self.docker.images.pull(
+                    name, auth=auth, platform=platform or None, stream=True
+                ):
                     pass
             except (DockerError, aiohttp.ClientError, OSError) as error:
                 raise errors.pull_error(reference, error) from None
             references.append(reference)
 
-    async def load_base(self, name: str, archive: Path) -> None:
-        del name
-        await self.load(archive)
+    async def copy_in(self, store: ImageStore, image: StoredImage, name: str) -> None:
+        """Let Docker pull the layers that it lacks, or else load all of them.
 
-    async def build(
-        self, settings: api.BuildSettings, context: Path, result: Path
-    ) -> AsyncGenerator[str]:
-        build = DockerBuild(self._docker, self, settings, context)
+        Docker can't pull if its loopback isn't ours, and before version 23 it can't pull zstd.
+        """
+        if await self.is_local_docker():
+            with suppress(DockerError, aiohttp.ClientError):
+                return await self._pull_from_store(store, image, name)
+        async with store.scratch_dir() as folder:
+            named = (store.layout.describe_manifest(image.digest), [name] if name else [])
+            async with errors.engine_errors("save the image"):
+                await finish_in_thread(save_archives, store.layout, [named], folder / "image.tar")
+            await self.load(folder / "image.tar")
+        return None
+
+    async def _pull_from_store(self, store: ImageStore, image: StoredImage, name: str) -> None:
         async with (
-            self._cache.record_build(),
+            open_registry(store, self.sandbox_network, image) as registry,
             self._record_added() as references,
-            aclosing(build.run()) as output,
         ):
-            async for text in output:
-                yield text
-            references.append(build.image_id)
-        await self.save(build.image_id, result)
+            source, login = f"{registry.repository}@{image.digest}", registry.login.to_json()
+            pull = self.docker.images.pull(source, auth=login, platform=image.platform, stream=True)
+            async for _ in pull:
+                pass
+            references.append(source)
+            if name:
+                await self.add_tag(source, name)
+                references.append(name)
+
+    async def copy_out(self, store: ImageStore, tag: str, names: Sequence[str]) -> api.Image:
+        """Add an image to the store. Docker pushes the missing layers, or else saves them all."""
+        async with open_registry(store, self.sandbox_network) as registry:
+            version, login = secrets.token_hex(8), registry.login.to_json()
+            try:
+                await self.add_tag(tag, f"{registry.repository}:{version}")
+                with suppress(DockerError, aiohttp.ClientError):
+                    async for _ in self.docker.images.push(
+                        registry.repository, tag=version, auth=login, stream=True
+                    ):
+                        pass
+            finally:
+                await uninterrupted(self.remove_tag(f"{registry.repository}:{version}"))
+            if registry.disk_error:
+                raise registry.disk_error
+            if manifest := registry.pushed:
+                (image,) = await store.add_images(
+                    lambda: [Loaded(write_pushed(store.layout, manifest), [])], names
+                )
+                return image
+        async with store.scratch_dir() as folder:
+            await self.save(tag, folder / "image.tar")
+            return (await store.load(folder / "image.tar", names))[0]
+
+    async def add_tag(self, reference: str, name: str) -> None:
+        repository, _, tag = name.rpartition(":")
+        async with errors.engine_errors(f'tag image "{name}"'):
+            await self.docker.images.tag(reference, repository, tag=tag)
+
+    async def remove_tag(self, name: str) -> None:
+        """Remove a tag if it exists, and its image unless that has another name or a container."""
+        with suppress(DockerError, aiohttp.ClientError, OSError):
+            await self.docker.images.delete(name, force=True)
+
+    async def read_version(self) -> tuple[str, tuple[int, ...]]:
+        """Return the engine's version, and that of its API."""
+        async with errors.engine_errors("reach Docker"):
+            found = await self.docker.version()
+        return found["Version"].partition("+")[0], tuple(map(int, found["ApiVersion"].split(".")))
+
+    async def is_local_docker(self) -> bool:
+        """Return False for an engine behind TCP, and for Podman, which has no BuildKit."""
+        async with errors.engine_errors("reach Docker"):
+            return bool(self.socket_path) and not await is_podman(self.docker)
+
+    @property
+    def socket_path(self) -> str:
+        connector = self.docker.connector
+        return connector.path if isinstance(connector, aiohttp.UnixConnector) else ""
+
+    def record_build(self) -> AbstractAsyncContextManager[None]:
+        """Return a block whose build cache belongs to this node."""
+        return self._cache.record_build()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -59,6 +60,7 @@ def remove_group(group: str) -> bool:
     """
     folders = (Path(f"{CGROUPS}{group}"), *CGROUPS.glob(f"*{group}"))
     for folder in folders:
-        with suppress(OSError):
-            folder.rmdir()
+        for inner, _, _ in os.walk(folder, topdown=False):
+            with suppress(OSError):
+                Path(inner).rmdir()
     return not any(folder.exists() for folder in folders)

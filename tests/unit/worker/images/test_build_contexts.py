@@ -1,12 +1,17 @@
-"""Tests that unpacking a malicious build context can't change files outside its folder."""
+"""Tests that a malicious build context can't change files outside its folder."""
 
+import asyncio
 import copy
 import io
 import tarfile
 
 import pytest
 
-from swarm.worker.images.buildah import BuildahBuilder, _clean_error, unpack_context
+from swarm import api
+from swarm.api.v1.buildkit_pb2 import BuildkitPacket
+from swarm.host.background import cooperative_iter
+from swarm.images.context import CAPABILITIES
+from swarm.worker.builds.folders import Folders, unpack_context
 from swarm.worker.runtime.port import RuntimeRefused
 
 
@@ -73,7 +78,7 @@ def test_escaping_context_is_rejected_and_changes_nothing(what, tmp_path, contex
         info.linkname = info.linkname.replace("{victim}", str(victim))
     before = tmp_path.stat().st_mode
     with pytest.raises(RuntimeRefused, match="The build context can't be used"):
-        unpack_context(context(*members), tmp_path / "context")
+        unpack_context(context(*members), api.BuildSettings())
     assert victim.read_text() == "mine"
     assert victim.stat().st_mode & 0o777 == 0o600
     assert victim.stat().st_nlink == 1
@@ -86,46 +91,51 @@ def test_links_that_point_outside_are_kept_unchanged(tmp_path, context):
         member("a", content=b"x"),
         member("b", tarfile.LNKTYPE, "a"),
     )
-    unpack_context(archive, tmp_path / "context")
+    unpack_context(archive, api.BuildSettings(dockerfile="a"))
     assert (tmp_path / "context/bin").readlink().as_posix() == "/usr/bin"
     assert (tmp_path / "context/b").read_bytes() == b"x"
 
 
 @pytest.mark.parametrize("name", ["{victim}", "../victim", "link", "fifo", "none"])
-async def test_dockerfile_must_be_a_file_inside_the_context(name, tmp_path, context, victim):
-    from swarm import api
-
+def test_dockerfile_must_be_a_file_inside_the_context(name, tmp_path, context, victim):
     archive = context(
         member("link", tarfile.SYMTYPE, str(victim)), member("fifo", tarfile.FIFOTYPE)
     )
     settings = api.BuildSettings(dockerfile=name.replace("{victim}", str(victim)))
     with pytest.raises(RuntimeRefused, match="The build context has no Dockerfile"):
-        async for _ in BuildahBuilder(tmp_path).build(settings, archive, tmp_path / "result"):
-            pass
+        unpack_context(archive, settings)
 
 
-COPIER = (
-    'error during bulk transfer for copier.request{Root:"/", Get:{A:map[string]bool(nil)}}: '
-    'copier: get: lstat "/link"("/etc/passwd"): no such file or directory'
-)
+LINK = 1 << 27
+
+
+async def send_listing(*answers: api.ContextAnswer) -> list[BuildkitPacket]:
+    """Return what a BuildKit that wants no file gets from a client with these answers."""
+    sent = asyncio.Queue[BuildkitPacket]()
+    folders = Folders(lambda _: cooperative_iter(answers))
+    await folders.transfer(api.ContextQuery.Listing(), cooperative_iter(()), sent.put)
+    return [sent.get_nowait() for _ in range(sent.qsize())]
 
 
 @pytest.mark.parametrize(
-    ("last", "reason"),
+    "fields",
     [
-        ('Error: building at STEP "RUN echo "a" && false": exit status 1', "exit status 1"),
-        (
-            'Error: building at STEP "COPY link /x": reading "/context/link": ' + COPIER,
-            'reading "link": copier: get: lstat "/link"("/etc/passwd"): no such file or directory',
-        ),
-        (
-            'Error: building at STEP "ECHO ": Build error: Unknown instruction: "ECHO" &image{}',
-            (
-                "This node's buildah is too old for the Dockerfile's syntax. Install a newer "
-                "buildah. `COPY <<END` needs version 1.33."
-            ),
-        ),
+        {"path": b"../a"},
+        {"path": b"/a"},
+        {"path": b"device", "mode": 1 << 26},
+        {"path": b"hard link", "link_target": b"../../etc/passwd"},
+        {"path": b"folder and link", "mode": 1 << 31 | LINK, "link_target": b"/"},
+        {"path": b"a", "attributes": {"trusted.overlay.redirect": b"/"}},
+        {"path": b"a", "mode": LINK, "link_target": b"/b", "attributes": {CAPABILITIES: b""}},
     ],
 )
-def test_failed_step_gets_a_readable_one_line_reason(last: str, reason: str) -> None:
-    assert _clean_error(last) == reason
+async def test_hostile_entry_never_reaches_buildkit(fields):
+    with pytest.raises(RuntimeRefused, match="invalid entry"):
+        await send_listing(api.ContextAnswer(entries=[fields], is_last=True))
+
+
+async def test_client_cannot_set_buildkits_other_fields():
+    plain = api.ContextEntry(path=b"a").SerializeToString()
+    with_device_number = api.ContextEntry.FromString(plain + b"\x40\x07")
+    first, *_ = await send_listing(api.ContextAnswer(entries=[with_device_number], is_last=True))
+    assert first.entry.SerializeToString() == plain

@@ -1,0 +1,93 @@
+"""Finds the images that a Dockerfile uses, and gives them other names."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from swarm import api
+from swarm.images.dockerfile import (
+    Instruction,
+    expand,
+    global_arguments,
+    sources_of,
+    split_lines,
+    split_words,
+    unused_stages,
+)
+from swarm.model.reference import image_key
+
+_PLATFORM_FLAG = "--platform="
+
+
+class BaseUse(NamedTuple):
+    """An instruction's use of an image or of an additional context."""
+
+    instruction: Instruction
+    name: str
+    # The stage's `--platform`, or else that of the build. It is empty for the node's own.
+    platform: str
+    # The additional context that has this name, or "".
+    context: str
+    # The image that the name stands for, or "" for a folder.
+    image: str
+
+
+def list_uses(
+    instructions: list[Instruction], settings: api.BuildSettings, automatic: Mapping[str, str]
+) -> Iterator[BaseUse]:
+    """Yield the uses in the stages that the build's target needs.
+
+    As in BuildKit, an additional context takes the place of a stage or an image with its name.
+    """
+    values = global_arguments(instructions, settings.build_args, automatic)
+    unused = unused_stages(instructions, settings.target, values)
+    unused_lines = {one.line for stage in unused for one in stage}
+    context_by_key = {image_key(name.lower()): name for name in settings.contexts}
+    stages = [one for one in instructions if one.keyword == "FROM"]
+    line_by_stage = {name: one.line for one in stages for name in _stage_words(one)[2:]}
+    for one in (one for one in instructions if one.line not in unused_lines):
+        flags = [flag for flag in one.split_flags()[0] if flag.startswith(_PLATFORM_FLAG)]
+        written = "".join(flags).removeprefix(_PLATFORM_FLAG).strip("\"'")
+        platform = expand(written, values) or settings.platform
+        for name in sources_of(one, values):
+            # FROM sees only the earlier stages.
+            line = line_by_stage.get(name.lower())
+            is_stage = line is not None and (one.keyword != "FROM" or line < one.line)
+            if context := context_by_key.get(image_key(name.lower())):
+                yield BaseUse(one, name, platform, context, settings.contexts[context])
+            elif name and not (is_stage or name == "scratch" or name.isdecimal()):
+                yield BaseUse(one, name, platform, "", name)
+
+
+def base_images(
+    instructions: list[Instruction], settings: api.BuildSettings, automatic: Mapping[str, str]
+) -> list[str]:
+    """Return the distinct images that a build needs."""
+    uses = list_uses(instructions, settings, automatic)
+    return list(dict.fromkeys(use.image for use in uses if use.image))
+
+
+def rename_bases(text: str, names: Iterable[tuple[BaseUse, str]]) -> str:
+    """Return the Dockerfile with new names for these uses. Each instruction keeps its line."""
+    lines = split_lines(text)
+    for use, name in names:
+        one = use.instruction
+        place = slice(one.line - 1, one.last_line)
+        if name == use.name:
+            continue
+        if one.keyword == "FROM":
+            words = ["FROM", *one.split_flags()[0], name, *_stage_words(one)[1:]]
+            lines[place] = [" ".join(words)] + [""] * (one.last_line - one.line)
+        else:
+            # The flags come first, so the first match outside a comment is one of them.
+            flag = rf"""(?mi)^(?!\s*#)(.*?\bfrom=["']?){re.escape(use.name)}(?![^\s,"'\\`])"""
+            lines[place] = re.sub(flag, rf"\g<1>{name}", "\n".join(lines[place]), count=1).split(
+                "\n"
+            )
+    return "\n".join(lines) + "\n"
+
+
+def _stage_words(one: Instruction) -> list[str]:
+    return split_words(one.split_flags()[1].lower())

@@ -1,0 +1,121 @@
+"""Brings the base images of a build into its engine, once for each image."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import platform
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from swarm import api
+from swarm.images.insecure import InsecureRegistries
+from swarm.images.layout import StoredImage
+from swarm.images.platforms import automatic_arguments
+from swarm.model.reference import InvalidReference, is_demo, parse
+from swarm.worker.images.archive import load_archive
+from swarm.worker.images.fetcher import ImageFetcher
+from swarm.worker.images.registry import can_pull, pull_with_skopeo
+from swarm.worker.images.resolver import Resolver
+from swarm.worker.images.store import ImageStore
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
+from swarm.worker.runtime.docker.images import DockerImages
+from swarm.worker.runtime.port import RuntimeRefused
+
+# The reserved domain .invalid never resolves, so no registry can answer for these names.
+LOCAL_DOMAIN = "swarm.invalid"
+
+
+@dataclass(frozen=True, slots=True)
+class Bases:
+    """The bases of the build with these `settings`. `show` sends text to the user."""
+
+    engine: DockerImages
+    store: ImageStore
+    fetcher: ImageFetcher
+    insecure: InsecureRegistries
+    settings: api.BuildSettings
+    show: Callable[[str], Awaitable[None]]
+
+    async def provide(self, name: str, wanted_platform: str, *, must_exist: bool = False) -> str:
+        """Return the name under which BuildKit finds an image for a platform, or for this node.
+
+        Without `must_exist`, BuildKit may still have to pull it. Raise RuntimeRefused or
+        RuntimeFailed if the image can't be had.
+        """
+        try:
+            reference = parse(name)
+        except InvalidReference as error:
+            if "$" in name:
+                return name  # BuildKit knows more forms of variables than we do.
+            raise RuntimeRefused(f'"{name}" is no stage, context or image: {error}') from None
+        wanted = automatic_arguments(platform.machine(), wanted_platform)["TARGETPLATFORM"]
+        bases = (base.rpartition("=") for base in self.settings.bases)
+        digest = next((digest for base, _, digest in bases if base == name), "")
+        is_renewed = self.settings.pull and not reference.digest
+        login = self.settings.registry_auths.get(reference.domain, "")
+        if digest and not is_renewed:
+            await self.fetcher.ensure_image(digest)
+            descriptor, layout = self.store.get_descriptor(digest), self.store.layout
+            image = await asyncio.to_thread(layout.read_image, descriptor, wanted.split("/")[1])
+            return await self._copy_image(name, image, wanted)
+        if is_demo(name):
+            return await self._copy_archive(name, wanted, write_demo_image)
+        if self.engine.sandbox_network and can_pull():
+            return await self._pull_for_sandbox(name, wanted, login, is_renewed=is_renewed)
+        if is_renewed or (must_exist and not await self.engine.has(name)):
+            await self.engine.pull(name, login, wanted)
+        return name
+
+    async def _pull_for_sandbox(
+        self, name: str, wanted: str, login: str, *, is_renewed: bool
+    ) -> str:
+        """Pull on the machine's network, because a registry or a proxy may be on its loopback."""
+        tag = _local_tag(name, wanted)
+        if not is_renewed and await self.engine.has(tag):
+            return tag
+        query = api.ImageQuery(reference=name, registry_auth=login)
+        digest = (await Resolver(self.insecure).resolve(query)).digest
+        version = _local_tag(digest or name, wanted)
+        if not (digest and await self.engine.has(version)):
+            await self.show(f"Pulling {parse(name).familiar_name}\n")
+            source = f"{name.partition('@')[0]}@{digest}" if digest else name
+            pull = partial(pull_with_skopeo, source, login, insecure=self.insecure, platform=wanted)
+            await self.engine.add_tag(await self._copy_archive(name, wanted, pull), version)
+        await self.engine.add_tag(version, tag)
+        return tag
+
+    async def _copy_archive(
+        self, name: str, wanted: str, write: Callable[[Path], Awaitable[None]]
+    ) -> str:
+        """Copy an image through the store, which then has its layers for the build's result."""
+        layout = self.store.layout
+
+        def load(archive: Path) -> StoredImage:
+            (loaded,) = load_archive(layout, archive)
+            stack.enter_context(layout.protect_blobs(layout.needed_blobs(loaded.descriptor)))
+            return layout.read_image(loaded.descriptor)
+
+        with ExitStack() as stack:
+            async with self.store.scratch_dir() as folder:
+                await write(folder / "base.tar")
+                image = await layout.run_locked(lambda: load(folder / "base.tar"))
+            return await self._copy_image(name, image, wanted)
+
+    async def _copy_image(self, name: str, image: StoredImage, wanted: str) -> str:
+        if image.platform.split("/")[:2] != wanted.split("/")[:2]:
+            raise RuntimeRefused(
+                f"Image {name} is for {image.platform}, but the build needs {wanted}. "
+                f"Use another image, or write `FROM --platform={image.platform} {name}`."
+            )
+        tag = _local_tag(image.config_digest, wanted)
+        if not await self.engine.has(tag):
+            await self.engine.copy_in(self.store, image, tag)
+        return tag
+
+
+def _local_tag(image: str, wanted: str) -> str:
+    return f"{LOCAL_DOMAIN}/base:{hashlib.sha256(f'{image} {wanted}'.encode()).hexdigest()[:32]}"

@@ -1,0 +1,168 @@
+"""One build: adapts the Dockerfile to the engine, provides its bases, and stores the image."""
+
+from __future__ import annotations
+
+import asyncio
+import platform
+import secrets
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+
+from swarm import api
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
+from swarm.images import dockerfile, downgrade
+from swarm.images.bases import BaseUse, list_uses, rename_bases
+from swarm.images.platforms import automatic_arguments
+from swarm.model.limits import BUILD_OUTPUT_BYTES_PER_S
+from swarm.model.messages import copy_with
+from swarm.worker.builds.bases import LOCAL_DOMAIN, Bases
+from swarm.worker.builds.buildkit import run_buildkit
+from swarm.worker.builds.folders import Folders, write_folder
+from swarm.worker.builds.progress import ArgumentHider, Progress
+from swarm.worker.builds.session import Inputs
+from swarm.worker.images.store import ImageStore
+from swarm.worker.runtime.docker.images import DockerImages
+from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+
+# An additional context becomes an image, because Docker's API can't name a second folder.
+_COPY_ALL = "FROM scratch\nCOPY . /\n"
+
+
+class _EngineTooOld(RuntimeRefused):
+    """The engine's own parser doesn't know some syntax of the Dockerfile."""
+
+
+class Build:
+    """Builds one image on `engine`. `show` sends text to the user."""
+
+    def __init__(
+        self,
+        engine: DockerImages,
+        store: ImageStore,
+        bases: Bases,
+        settings: api.BuildSettings,
+        folders: Folders,
+        show: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._engine = engine
+        self._store = store
+        self._bases = bases
+        self._settings = settings
+        self._folders = folders
+        self._show = show
+        self._text = settings.dockerfile_text.decode(errors="surrogateescape")
+        self._automatic = automatic_arguments(platform.machine(), settings.platform)
+        self._hider = ArgumentHider(settings, self._text)
+        self._written_name_by_tag: dict[str, str] = {}
+
+    async def run(self) -> api.Image:
+        """Return the stored image. Raise RuntimeRefused or RuntimeFailed if the build fails."""
+        try:
+            async with self._engine.record_build():
+                return await self._choose_parser()
+        except dockerfile.DockerfileError as error:
+            raise RuntimeRefused(f"dockerfile parse error line {error}") from None
+        except RuntimeRefused as error:
+            raise RuntimeRefused(self._as_written(str(error))) from None
+        except RuntimeFailed as error:
+            raise RuntimeFailed(self._as_written(str(error))) from None
+
+    async def _choose_parser(self) -> api.Image:
+        """Build with the engine's own parser if it can, because that needs no download."""
+        version, api_version = await self._engine.read_version()
+        try:
+            return await self._build_image(await asyncio.to_thread(self._adapt_text, api_version))
+        except _EngineTooOld as error:
+            problem = (
+                f"This node's Docker {version} may be too old for the Dockerfile ({error}). "
+                "Install Docker 28.5 or later on the node, or build elsewhere and use "
+                "`swarmctl image load`."
+            )
+        parser = dockerfile.syntax_image(self._text)
+        if not parser:
+            raise RuntimeRefused(problem)
+        try:
+            tag = await self._bases.provide(parser, "", must_exist=True)
+        except (RuntimeRefused, RuntimeFailed) as error:
+            await self._show(f"WARNING: The parser of `# syntax=` is not available. {error}\n")
+            raise RuntimeRefused(problem) from None
+        self._written_name_by_tag[tag] = parser
+        try:
+            return await self._build_image(downgrade.Downgraded(self._text.replace(parser, tag, 1)))
+        except _EngineTooOld:
+            raise RuntimeRefused(problem) from None
+
+    def _adapt_text(self, api_version: tuple[int, ...]) -> downgrade.Downgraded:
+        """Return the Dockerfile for the engine's own parser, unless it names a foreign one."""
+        dockerfile.parse(self._text)
+        older = downgrade.Downgraded(downgrade.without_official_syntax(self._text))
+        if dockerfile.syntax_image(older.text):
+            return older
+        if api_version < downgrade.NEW_SYNTAX_API_VERSION:
+            arguments, target = self._settings.build_args, self._settings.target
+            older = downgrade.downgrade(older.text, arguments, self._automatic, target=target)
+        if one := downgrade.find_misread(dockerfile.parse(older.text), api_version):
+            raise _EngineTooOld(f"it would misread line {one.line}, {one.keyword} {one.rest:.80}")
+        return older
+
+    async def _build_image(self, adapted: downgrade.Downgraded) -> api.Image:
+        """Give each base a name that only this image has in the engine, and run the build."""
+        settings = copy_with(self._settings)
+        settings.contexts.update({downgrade.HEREDOCS: ""} if adapted.files else {})
+        uses = await asyncio.to_thread(
+            lambda: list(list_uses(dockerfile.parse(adapted.text), settings, self._automatic))
+        )
+        async with AsyncExitStack() as stack:
+            tag_by_base: dict[tuple[str, str], str] = {}
+            for base, use in {(use.name, use.platform): use for use in uses}.items():
+                if use.image:
+                    tag = await self._bases.provide(use.image, use.platform)
+                else:
+                    tag = await stack.enter_async_context(self._pack_folder(use, adapted.files))
+                tag_by_base[base], self._written_name_by_tag[tag] = tag, use.name
+            tags = [(use, tag_by_base[use.name, use.platform]) for use in uses]
+            text = await asyncio.to_thread(rename_bases, adapted.text, tags)
+            async with self._run_dockerfile(text, settings, self._folders) as tag:
+                return await self._engine.copy_out(self._store, tag, list(settings.names))
+
+    @asynccontextmanager
+    async def _pack_folder(self, use: BaseUse, heredocs: Mapping[str, str]) -> AsyncGenerator[str]:
+        """Yield the tag of an image with the files of an additional context."""
+        key = f"{self._settings.context_key} {use.context}"
+        settings = api.BuildSettings(platform=use.platform, context_key=key)
+        folders, context = self._folders, use.context
+        async with self._store.scratch_dir() as folder:
+            if context not in self._settings.contexts:
+                folders, context = await finish_in_thread(write_folder, folder, heredocs), ""
+            async with self._run_dockerfile(_COPY_ALL, settings, folders, context) as tag:
+                yield tag
+
+    @asynccontextmanager
+    async def _run_dockerfile(
+        self, text: str, settings: api.BuildSettings, folders: Folders, context: str = ""
+    ) -> AsyncGenerator[str]:
+        """Yield the tag of the built image. Afterwards only BuildKit's cache keeps its layers."""
+        tag, progress = f"{LOCAL_DOMAIN}/build:{secrets.token_hex(8)}", Progress(self._as_written)
+        try:
+            async with self._store.scratch_dir() as folder:
+                files = await finish_in_thread(write_folder, folder / "files", {"Dockerfile": text})
+                inputs = Inputs(settings, files, folders, context)
+                async with aclosing(run_buildkit(self._engine, inputs, tag, folder)) as updates:
+                    async for update in updates:
+                        # The builds of additional contexts have no Dockerfile of the user.
+                        if settings.dockerfile_text and (output := progress.render(update)):
+                            await self._show(output)
+                            await asyncio.sleep(len(output) / BUILD_OUTPUT_BYTES_PER_S)
+            yield tag
+        except RuntimeRefused as error:
+            if downgrade.is_unknown_syntax(str(error)):
+                raise _EngineTooOld(str(error)) from None
+            raise
+        finally:
+            await uninterrupted(self._engine.remove_tag(tag))
+
+    def _as_written(self, text: str) -> str:
+        """Put the Dockerfile's own names for images and arguments back into a builder's message."""
+        for tag, name in self._written_name_by_tag.items():
+            text = text.replace(tag, name)
+        return self._hider.hide_values(text)
