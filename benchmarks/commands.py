@@ -20,6 +20,7 @@ from pathlib import Path
 from benchmarks import engines
 from benchmarks.cluster import DEMO, Cluster
 from benchmarks.report import OURS, SWARM, Report, Row, run_benchmark
+from tests.support import current_docker
 
 _CREATE = (
     f"service create --detach --no-resolve-image --stop-grace-period 0s {{}} {DEMO} sleep 9999"
@@ -73,7 +74,8 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
         programs = {OURS: (str(swarmctl), "-H", f"unix://{cluster.nodes[0].socket}")}
         if arguments.swarm:
             engine = await engines.start_in_swarm_mode(stack)
-            programs[SWARM] = ("docker", "-H", f"unix://{engine.socket}")
+            docker = current_docker.provide_programs() / "docker"
+            programs[SWARM] = (str(docker), "-H", f"unix://{engine.socket}")
         _take_turns(programs, arguments.rounds, report)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-_VERSION = "v1.41"
+_VERSION = "v1.44"
 
 
 class EngineError(Exception):

@@ -1,4 +1,4 @@
-"""Run private Docker Engines for benchmarks.
+"""Run private engines of Docker 28 or later for benchmarks.
 
 Each engine has its own network, mount, PID and UTS namespaces, so it can't affect other engines.
 When its first process exits, the kernel removes all its processes and its network.
@@ -18,9 +18,10 @@ from benchmarks import processes
 from benchmarks.docker_api import EngineApi
 from benchmarks.network import Namespace
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
+from tests.support import current_docker
 
 _START_TIMEOUT_S = 30.0
-_PROGRAMS = ("dockerd", "containerd", "runc", "docker", "unshare", "nsenter", "setpriv", "ip")
+_PROGRAMS = ("runc", "iptables", "unshare", "nsenter", "setpriv", "ip")
 
 
 def why_unavailable() -> str:
@@ -45,6 +46,8 @@ class Engine:
         self.name = name
         self.folder = Path(tempfile.mkdtemp(prefix="bench-engine-"))
         self.socket = self.folder / "docker.sock"
+        # With this environment, `docker` is the current client and has buildx.
+        self.environment = current_docker.make_environment(self.folder / "client")
         self._place = place
         self._has_bridge = has_bridge
         self._own_place: Namespace | None = None
@@ -69,11 +72,11 @@ class Engine:
             f"--host=unix://{self.socket}",
         ]
         if not self._has_bridge:
-            flags += ["--bridge=none", "--iptables=false", "--ip-masq=false"]
+            flags += ["--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-masq=false"]
         script = (
             f"mount --make-rprivate / && mount -t proc proc /proc"
             f" && mount --bind {self.folder}/run /run && hostname {self.name}"
-            f" && exec dockerd {' '.join(flags)}"
+            f" && PATH={current_docker.provide_programs()}:$PATH exec dockerd {' '.join(flags)}"
         )
         if self._place is None and self._own_place is None:
             self._own_place = Namespace()
@@ -101,7 +104,9 @@ class Engine:
     def docker(self, *arguments: str) -> str:
         """Run the docker CLI against this engine and return its output."""
         command = ["docker", "-H", f"unix://{self.socket}", *arguments]
-        return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+        return subprocess.run(
+            command, env=self.environment, check=True, capture_output=True, text=True
+        ).stdout
 
     def inside(self) -> list[str]:
         """Return the prefix that runs a command with the engine's mounts and processes.

@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.report import OURS, Report, Row, quantile, run_benchmark
+from tests.support import current_docker
 from tests.support.networks import traffic
 from tests.support.networks.lab import (
     AGENT,
@@ -74,6 +75,7 @@ def _start_paths(lab: Lab) -> dict[str, Target]:
     plain.spawn("iperf", IPERF)
     plain.spawn("server", f"env TASK_ID=direct /usr/bin/python3 {SERVER}")
     # Docker runs outside the cluster, so that its packets don't pass a node's rules as well.
+    current_docker.install(outside.path("/"))
     outside.start_dockerd()
     write_image(outside.path("/run/image.tar"))
     outside.shell(
@@ -286,6 +288,7 @@ PARTS = {"speed": measure_speed, "delays": measure_delays, "scale": measure_scal
 
 
 def measure(arguments: argparse.Namespace, report: Report) -> None:
+    current_docker.provide_programs()
     with start_lab() as lab:
         lab.swarmctl("network create -d overlay --subnet 10.8.0.0/16 front")
         PARTS[arguments.part](lab, arguments, report)

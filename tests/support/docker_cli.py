@@ -8,20 +8,25 @@ import socket
 import subprocess
 from pathlib import Path
 
+from tests.support import current_docker
 from tests.support.needs import require
 
 
 class DockerCli:
-    """Docker's client for the socket at `path`, with its settings in `folder` or beside it."""
+    """Docker's client for the socket at `path`, with its settings in `folder` or beside it.
 
-    def __init__(self, path: Path, folder: Path | None = None) -> None:
+    With `is_current`, it is Docker 28 or later with buildx, which the gate doesn't have.
+    """
+
+    def __init__(self, path: Path, folder: Path | None = None, *, is_current: bool = False) -> None:
         require("docker")
         self.path = path
         self.folder = folder or path.parent
+        self._is_current = is_current
 
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         environment = {
-            **os.environ,
+            **(current_docker.make_environment(self.folder) if self._is_current else os.environ),
             "DOCKER_HOST": f"unix://{self.path}",
             "DOCKER_CONFIG": str(self.folder),
         }

@@ -13,19 +13,42 @@ import socket
 import subprocess
 import tempfile
 import time
+from collections.abc import Generator
 from pathlib import Path
 
+from tests.support import current_docker
 from tests.support.needs import DOCKER, require
 
 START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 30.0
+# The gate uses only the installed Docker, which is 20.10 on Debian 12. The other two kinds are
+# Docker 28 or later, with each of its image stores.
+INSTALLED, CLASSIC_STORE, CONTAINERD_STORE = KINDS = ("installed", "classic", "containerd")
+
+
+def make_settings(kind: str) -> str:
+    """Return the daemon.json for one of `KINDS`."""
+    features = {} if kind == INSTALLED else {"containerd-snapshotter": kind == CONTAINERD_STORE}
+    return json.dumps({"features": features})
+
+
+@contextlib.contextmanager
+def run_engine(kind: str = INSTALLED) -> Generator[Path]:
+    """Run an engine of one of `KINDS`, and yield its socket."""
+    engine = Engine(kind)
+    engine.start()
+    try:
+        yield engine.socket_path
+    finally:
+        engine.stop()
 
 
 class Engine:
     """A dockerd process that serves the Engine API on `socket_path` while it runs."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: str = INSTALLED) -> None:
         require(*DOCKER)
+        self._kind = kind
         self.directory = Path(tempfile.mkdtemp(prefix="engine"))
         self.socket_path = self.directory / "docker.sock"
         # Unit tests seed `random`, so two test processes would draw the same name from it.
@@ -33,8 +56,9 @@ class Engine:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        self._make_bridge()
         directory = self.directory
+        env = None if self._kind == INSTALLED else current_docker.make_environment(directory)
+        self._make_bridge()
         arguments = [
             f"--data-root={directory}/data",
             f"--exec-root={directory}/exec",
@@ -43,14 +67,15 @@ class Engine:
             f"--bridge={self._bridge}",
             f"--config-file={directory}/daemon.json",
             "--iptables=false",
+            "--ip6tables=false",
             "--ip-masq=false",
             "--ip-forward=false",
             "--log-level=warn",
         ]
-        (directory / "daemon.json").write_text("{}")
+        (directory / "daemon.json").write_text(make_settings(self._kind))
         with (directory / "log").open("wb") as log:
             self._process = subprocess.Popen(
-                ["dockerd", *arguments], stdout=log, stderr=log, start_new_session=True
+                ["dockerd", *arguments], env=env, stdout=log, stderr=log, start_new_session=True
             )
         deadline = time.monotonic() + START_TIMEOUT_S
         while not self._answers():

@@ -17,7 +17,7 @@ from swarm.client import Client
 from tests.support.cluster import Cluster, Clusters
 from tests.support.daemons import Daemons
 from tests.support.docker_cli import DockerCli
-from tests.support.engine import Engine
+from tests.support.engine import run_engine
 from tests.support.leftovers import check_new_logs
 from tests.support.needs import require
 from tests.support.registry import serve_registry
@@ -26,10 +26,8 @@ from tests.support.registry import serve_registry
 @pytest.fixture(scope="session")
 def dockerd() -> Iterator[Path]:
     """Start a private Docker Engine, and yield its socket."""
-    engine = Engine()
-    engine.start()
-    yield engine.socket_path
-    engine.stop()
+    with run_engine() as socket:
+        yield socket
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from pathlib import Path
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.oci.cgroup import CGROUPS
 from tests.extended.clients.compare.script import WORKING_FOLDER, Part
+from tests.support import current_docker
 from tests.support.clients.docker_hub import TRUST, start_dns_server, start_docker_hub
 from tests.support.clients.nodes import INSTALL
 from tests.support.machines import Machine, Machines
@@ -43,6 +44,7 @@ _USERS = b"root:x:0:0::/root:/bin/sh\nmy_user:x:1000:1000::/:/bin/sh\n"
 @contextmanager
 def machines_of(side: str, part: Part) -> Generator[list[Machine]]:
     """Yield the part's machines. On each of them, `docker` talks to the side's daemon."""
+    current_docker.provide_programs()
     with ExitStack() as stack:
         cgroup = f"compare-{secrets.token_hex(4)}"
         stack.callback(_remove_cgroup, cgroup)
@@ -52,6 +54,7 @@ def machines_of(side: str, part: Part) -> Generator[list[Machine]]:
         _push_stand_ins(machines[0], part.images)
         restart = _RESTART_DOCKERD % cgroup if side == "docker" else _RESTART_SWARMD
         for machine in machines:
+            current_docker.install(machine.path("/"))
             shutil.copytree(Path(__file__).with_name("files"), machine.path(WORKING_FOLDER))
             machine.path("/usr/local/bin/restart-daemon").write_text(f"#!/bin/sh -e{restart}")
             machine.shell("chmod +x /usr/local/bin/restart-daemon; restart-daemon")
