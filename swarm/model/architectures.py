@@ -1,6 +1,14 @@
 """Converts the kernel's CPU architecture names to Go's names, which image manifests use."""
 
-_GO_NAMES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
+_GO_NAMES = {
+    "x86_64": "amd64",
+    "i686": "386",
+    "aarch64": "arm64",
+    "armv6l": "arm",
+    "armv7l": "arm",
+    "armv8l": "arm",
+    "loongarch64": "loong64",
+}
 
 
 def go_architecture(machine: str) -> str:

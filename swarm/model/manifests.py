@@ -48,6 +48,10 @@ def proven_configs(digest: str, manifests: Iterable[bytes], architecture: str) -
         return set()
 
 
+def platforms_of_image(image: api.Image) -> list[api.Platform]:
+    return [*image.platforms] or [api.Platform(os=image.os, architecture=image.architecture)]
+
+
 def platforms_of(entries: Iterable[Mapping[str, Any]]) -> list[api.Platform]:
     """Return the distinct platforms of image configurations, or of an index's `platform` objects.
 

@@ -11,11 +11,11 @@ from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
+from swarm.manager.core import image_names
 from swarm.manager.core.dispatcher.image_peers import find_pull_peers, has_task_with
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.events import LargeMessageSent
-from swarm.manager.core.validate import images
 from swarm.manager.core.validate.unused_images import release
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
@@ -81,7 +81,7 @@ class DispatcherApi(DispatcherServicer):
         if request.pulled_reference:
             return self._find_pulled(node_id, request.pulled_reference)
         store, wanted = self._manager.store, request.digest or request.reference
-        image = store.image(wanted) if request.digest else images.find_by_name(store, wanted)
+        image = store.image(wanted) if request.digest else image_names.find_by_name(store, wanted)
         if image is None:
             raise InvalidRequest(f"image {wanted} not found", ErrorCode.NOT_FOUND)
         peers = self._image_nodes.choose_peers(image, node_id)

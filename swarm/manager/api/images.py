@@ -13,9 +13,10 @@ from swarm import api
 from swarm.host.background import prepend
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
+from swarm.manager.core import image_names
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import images, registry
+from swarm.manager.core.validate import images
 from swarm.manager.core.validate.images import Removal
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes, Upload
@@ -164,7 +165,7 @@ class ImageMethods(ControlRequests):
         self, request: api.PullImageRequest, context: CallContext
     ) -> AsyncIterator[api.ImageProgress]:
         images.parse_reference(request.reference)
-        if registry.is_own(self.store, request.reference):
+        if image_names.is_own(self.store, request.reference):
             await self.read(context)
             yield api.ImageProgress(images=[images.resolve(self.store, request.reference)])
             return
@@ -179,7 +180,7 @@ class ImageMethods(ControlRequests):
         await self.read(context)
         request.reference = images.normal_name(request.reference)
         request.digest = images.resolve(self.store, request.reference).id
-        if registry.is_own(self.store, request.reference):
+        if image_names.is_own(self.store, request.reference):
             yield api.ImageProgress(text=f"The cluster has this image already: {request.digest}\n")
             return
         async with self.image_nodes.local_agent() as node:
@@ -212,7 +213,9 @@ class ImageMethods(ControlRequests):
         # The node must serve images first. Otherwise the leader would choose other keepers.
         async with self.image_nodes.local_agent():
             for image in found:
-                image.names[:] = [n for n in image.names if not images.find_by_name(self.store, n)]
+                image.names[:] = [
+                    n for n in image.names if not image_names.find_by_name(self.store, n)
+                ]
                 if image.names:
                     await self._register_local([image], context)
 

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
+from swarm.manager.core import image_names
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import registry
 from swarm.model.roots import cross_certificates
@@ -19,7 +20,7 @@ class RegistryMethods(ControlRequests):
         await self.read(context)
         cluster = self.require_cluster()
         return api.GetRegistryResponse(
-            addresses=registry.addresses(self.store),
+            addresses=image_names.addresses(self.store),
             root_certificate_pem=cluster.root_certificate_pem,
         )
 
@@ -42,12 +43,12 @@ class RegistryMethods(ControlRequests):
         self, request: api.CreateRegistryCertificateRequest, context: CallContext
     ) -> api.CreateRegistryCertificateResponse:
         cluster = self.require_cluster()
-        hosts = [one.rpartition(":")[0].strip("[]") for one in registry.addresses(self.store)]
+        hosts = [one.rpartition(":")[0].strip("[]") for one in image_names.addresses(self.store)]
         try:
             certificate_pem = issue_registry_certificate(
                 KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem),
                 request.csr_pem,
-                hosts=list(dict.fromkeys((*hosts, *registry.LOOPBACK_HOSTS))),
+                hosts=list(dict.fromkeys((*hosts, *image_names.LOOPBACK_HOSTS))),
                 cluster_id=cluster.id,
                 now=datetime.now(UTC),
             )

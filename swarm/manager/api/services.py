@@ -9,7 +9,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
 from swarm.manager.core.requests import RequestIds
-from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
 from swarm.manager.core.store import redacted
 from swarm.manager.core.store.kinds import by_port_fault
@@ -50,7 +50,7 @@ class ServiceMethods(ControlRequests):
         found = resolve.service(store, request.reference)
         answer = api.GetServiceResponse(service=service_view(found, store))
         if is_per_node(answer.service.spec) or found.HasField("pending"):
-            nodes, demand = list(store.nodes()), demand_of(answer.service.spec)
+            nodes, demand = list(store.nodes()), demand_with_image(store, answer.service.spec)
             # Explaining why a service can't be scheduled may scan every node, so do it in a thread.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
             if answer.service.no_node:

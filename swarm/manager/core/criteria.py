@@ -2,7 +2,7 @@
 
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import is_migration
-from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down
@@ -15,7 +15,7 @@ from swarm.model.tasks import has_failed, is_desired_running
 def criteria_of(view: View, service: api.Service, now_ns: int) -> Criteria:
     shown = api.ServiceView(service=service, spec=view.spec(service.id, acting_revision(service)))
     if is_global_without_tasks(view, service):
-        nodes, demand = list(view.nodes()), demand_of(shown.spec)
+        nodes, demand = list(view.nodes()), demand_with_image(view, shown.spec)
         shown.no_node = why_no_node(nodes, demand)
         shown.constraints_unmet = not any(map(demand.meets_constraints, nodes))
     return Criteria(
@@ -48,5 +48,5 @@ def is_left_as_is(view: View, task: api.Task) -> bool:
     if task.revision == service.task_revision and not has_failed(task):
         return False
     node = view.node(task.node_id)
-    demand = demand_of(view.spec(service.id, service.task_revision))
+    demand = demand_with_image(view, view.spec(service.id, service.task_revision))
     return node is not None and why_unfit(node, demand) is not None

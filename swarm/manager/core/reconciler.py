@@ -15,6 +15,7 @@ from swarm import api
 from swarm.manager.core.dispatcher.description_limit import DescriptionLimit
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
+from swarm.manager.core.image_names import find_revisions
 from swarm.manager.core.isolation import Isolation
 from swarm.manager.core.membership.roles import Membership, ProposeConfChange, TransferLeadership
 from swarm.manager.core.orchestrator import node_rules
@@ -375,6 +376,8 @@ class Reconciler:
         elif isinstance(row, api.Service):
             before = old if isinstance(old, api.Service) and not removed else None
             self._service_changed(before, row, view)
+        elif isinstance(row, api.Image):
+            self._image_changed(change, view)
         elif isinstance(row, api.VolumeRecord):
             self._record_changed(row, view)
         elif isinstance(row, api.Transfer) and isinstance(old, api.Transfer):
@@ -388,6 +391,17 @@ class Reconciler:
         elif isinstance(row, api.Cluster):
             for key in view.slots_over_history():
                 self._work_queue.add_slot(key)
+
+    def _image_changed(self, change: StoreChange, view: View) -> None:
+        """Check the placement of the services that have gained or lost this image."""
+        before, after = (
+            {row.id, *row.names} if isinstance(row, api.Image) else set[str]()
+            for row in (change.old, change.new)
+        )
+        for key in sorted(before ^ after):
+            for row in find_revisions(view, key):
+                self._scheduler.image_changed(row.service_id, row.revision)
+                self._work_queue.add_service(row.service_id)
 
     def _record_changed(self, record: api.VolumeRecord, view: View) -> None:
         self._scheduler.retry_tasks_with_data()

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
-from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down
 from swarm.model.limits import RUN_REASON_LENGTH_MAX
@@ -112,7 +112,7 @@ def _list_attempts(
         # The last replica starts last, so a caller soon finds one that is unfinished.
         yield from map(find_attempt, range(replicas_in(spec), 0, -1))
         return
-    demand = demand_of(spec)
+    demand = demand_with_image(view, spec)
     for node in view.nodes():
         task = find_attempt(0, node.id)
         takes_part = task is not None and (is_desired_running(task) or _is_final(task, spec))

@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.image_names import is_own, without_address
 from swarm.manager.core.ownership import (
     stack_of_image_name,
     stack_of_row,
@@ -29,7 +30,6 @@ from swarm.manager.core.rights.transactions import (
 from swarm.manager.core.store import StoreObject, View, noun_of
 from swarm.manager.core.validate import images, objects, resolve, transfers
 from swarm.manager.core.validate.copy_sources import find_source
-from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.manager.core.validate.stack_backups import find_origins
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.manager.core.volumes.records import get_record

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from swarm import api
+from swarm.manager.core.image_names import without_address
 from swarm.manager.core.ownership import (
     RowChange,
     changed_image_names,
@@ -26,7 +27,6 @@ from swarm.manager.core.rights.specs import Subject, find_excess
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import by_image
 from swarm.manager.core.validate import images
-from swarm.manager.core.validate.registry import without_address
 from swarm.manager.core.volumes.groups import group_of
 from swarm.model.messages import copy_with
 from swarm.model.reasons import has_added

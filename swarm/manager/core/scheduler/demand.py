@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from swarm import api
 from swarm.manager.core.data_paths import why_no_networks
+from swarm.manager.core.image_names import find_image_of
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
+from swarm.manager.core.store import View
+from swarm.model.architectures import go_architecture
 from swarm.model.docker.access import find_socket
 from swarm.model.host_access import missing_access, needed_access
 from swarm.model.isolation import confines_nothing, find_container_need, runs_only_demo
+from swarm.model.manifests import platforms_of_image
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
 from swarm.model.volumes import is_local_volume, writable_sources
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
+# Maps a node's architecture to the 32-bit one whose programs it also runs.
+_32_BIT_ARCHITECTURES = {"x86_64": "386", "aarch64": "arm"}
 
 # A protocol and a port number.
 HostPort = tuple[int, int]
@@ -102,8 +108,12 @@ class Demand:
         if not self.platforms:
             return True
         os, architecture = _platform_key(node.description.platform)
+        suitable = ["", architecture, go_architecture(architecture)]
+        # From a multi-platform image, a node takes only the version for its own architecture.
+        if len(self.platforms) == 1:
+            suitable.append(_32_BIT_ARCHITECTURES.get(architecture, ""))
         return any(
-            want_os in ("", os) and want_architecture in ("", architecture)
+            want_os in ("", os) and want_architecture in suitable
             for want_os, want_architecture in self.platforms
         )
 
@@ -122,6 +132,20 @@ def _why_not_joinable(network: api.NetworkReference, node: api.Node) -> str:
     if network.encrypted and not path.wireguard_key:
         return "the network is encrypted, and the node has no WireGuard"
     return ""
+
+
+def demand_with_image(view: View, spec: api.ServiceSpec | None) -> Demand:
+    """Return a spec's requirements, including the platforms of its image if the cluster has it.
+
+    If the spec names only other platforms, they apply, because their nodes may have an emulator.
+    """
+    demand = demand_of(spec)
+    image = find_image_of(view, spec.task.container) if spec is not None else None
+    if image is None:
+        return demand
+    built_for = tuple(map(_platform_key, platforms_of_image(image)))
+    common = tuple(platform for platform in built_for if platform in demand.platforms)
+    return replace(demand, platforms=common or demand.platforms or built_for)
 
 
 def demand_of(spec: api.ServiceSpec | None) -> Demand:

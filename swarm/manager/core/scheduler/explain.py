@@ -116,10 +116,10 @@ def _describe_blocked(node: api.Node) -> str:
 
 
 def _name_lack(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
-    """Say why a node that would otherwise take the task has no network for it."""
-    if Reason.NETWORK not in reasons:
-        return ""
+    """Name the network or platform that an otherwise suitable node lacks."""
     demand = nodes.demand(view, task.service_id, task.revision)
+    if Reason.NETWORK not in reasons:
+        return _name_platforms(demand) if Reason.PLATFORM in reasons else ""
     for info in nodes:
         if info.is_limited and first_rejection(info, task.service_id, demand) is Reason.NETWORK:
             return info.node.description.data_path.lacks
@@ -395,10 +395,14 @@ def _explain_constraint(constraint: Constraint, node: api.Node) -> str:
     return f"doesn't meet {constraint} ({is_so})"
 
 
-def _explain_platform(node: api.Node, demand: Demand) -> str:
+def _name_platforms(demand: Demand) -> str:
     built_for = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
+    return f"the image is for {built_for}"
+
+
+def _explain_platform(node: api.Node, demand: Demand) -> str:
     platform = node.description.platform
-    return f"is {platform.os}/{platform.architecture}, but the image is for {built_for}"
+    return f"is {platform.os}/{platform.architecture}, but {_name_platforms(demand)}"
 
 
 def describe_port_faults(nodes: Iterable[api.Node], service_id: str) -> list[str]:
@@ -445,8 +449,7 @@ def _what_is_missing(nodes: Sequence[api.Node], demand: Demand, counts: dict[Rea
         node = next(node for node in nodes if why_unfit(node, demand) is Reason.NETWORK)
         parts.append(f"{node.description.hostname} {demand.network_obstacle(node)}")
     if Reason.PLATFORM in counts:
-        platforms = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
-        parts.append(f"the image is for {platforms}")
+        parts.append(_name_platforms(demand))
     if Reason.UNHEALTHY in counts:
         node = next(node for node in nodes if why_unfit(node, demand) is Reason.UNHEALTHY)
         parts.append(_describe_blocked(node))

@@ -16,7 +16,7 @@ from swarm.manager.core.scheduler.demand import (
     Demand,
     HostPort,
     amounts_of,
-    demand_of,
+    demand_with_image,
     names_of,
 )
 from swarm.manager.core.store import View
@@ -297,7 +297,7 @@ class NodeSet:
         if demand is None:
             demand = NO_DEMAND
             with self._quarantine.guard(api.TABLE_SERVICE, service_id):
-                demand = demand_of(view.spec(service_id, revision))
+                demand = demand_with_image(view, view.spec(service_id, revision))
             self._demands[key] = demand
         return demand
 

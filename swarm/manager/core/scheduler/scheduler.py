@@ -177,6 +177,12 @@ class Scheduler:
         self.nodes.forget_revision(service_id, revision)
         self._rankings.forget_revision((service_id, revision))
 
+    def image_changed(self, service_id: str, revision: int) -> None:
+        """Retry a revision's blocked tasks, because its image may now have other platforms."""
+        self.forget_revision(service_id, revision)
+        for key in self._blocked_of.get(service_id, ()):
+            self._queue.setdefault(key, OrderedDict())
+
     @property
     def has_work(self) -> bool:
         return bool(self._queue or self._reasons or (self._touched and self._blocked))

@@ -5,14 +5,14 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.image_names import find_by_name, is_own, without_address
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_image
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.store.tables import revisions_in_use
 from swarm.manager.core.validate import objects
-from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
-from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
+from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE, platforms_of_image
 from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, is_demo, parse
 from swarm.model.rejections import IMAGE_CONFLICT
@@ -109,7 +109,7 @@ def _as_resolved(image: api.Image) -> api.ResolvedImage:
         digest=image.id,
         media_type=INDEX_TYPES[0] if image.platforms else MANIFEST_TYPE,
         size_bytes=sum(blob.size_bytes for blob in image.blobs if blob.digest == image.id),
-        platforms=image.platforms or [api.Platform(os=image.os, architecture=image.architecture)],
+        platforms=platforms_of_image(image),
         in_cluster=True,
     )
 
@@ -148,17 +148,6 @@ def check_exists(view: View, service: api.Service, revision: int) -> None:
             f"({truncate_id(image_id)}) was removed from the cluster. Load it again, or choose "
             "another with `swarmctl service update --image`."
         )
-
-
-def find_by_name(view: View, text: str) -> api.Image | None:
-    """Find an image by name. Return None if the reference is invalid or has a digest."""
-    try:
-        reference = parse(without_address(view, text))
-    except InvalidReference:
-        return None
-    if reference.digest:
-        return None
-    return view.get_by_name(api.Image, reference.with_default_tag().familiar)
 
 
 def register(

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from swarm import api
+from swarm.manager.core import image_names
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.validate import images, objects, registry, service
@@ -39,10 +40,10 @@ def store() -> Store:
 
 def test_every_address_of_the_registry_names_the_same_image(store: Store) -> None:
     update(store, add_hosts=["CI.example.com"])
-    assert registry.addresses(store) == ["ci.example.com:2381", "[fd00::1]:2381", "m1:2381"]
+    assert image_names.addresses(store) == ["ci.example.com:2381", "[fd00::1]:2381", "m1:2381"]
     commit(store, images.register(store, [api.Image(id=DIGEST, names=["m1:2381/app:1"])], ""))
     assert [list(row.names) for row in store.images()] == [["app:1"]]
-    for address in (*registry.addresses(store), "localhost:2381"):
+    for address in (*image_names.addresses(store), "localhost:2381"):
         assert images.resolve_locally(store, f"{address}/app:1", "n").digest == DIGEST
     assert images.resolve_locally(store, "m1:2381/app:2", "n").failure
     for foreign in ("m1:5000", "10.0.0.2:2381", "other.example.com:2381"):
