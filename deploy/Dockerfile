@@ -1,4 +1,5 @@
 # This image runs swarmd in a container. It includes runc, so tasks run as nested containers.
+# It also includes dockerd, which swarmd starts only for builds.
 #
 #   docker build -f deploy/Dockerfile -t swarm .
 #   docker compose -f deploy/docker-compose.yml up

@@ -275,6 +275,18 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
             "runtime",
             "This node can't run containers. Install Docker, Podman or runc.",
         )
+    elif not driver_class(works[0]).capabilities.has_engine:
+        yield check_build_programs()
+
+
+def check_build_programs() -> Finding:
+    if missing := [name for name in ("dockerd", "containerd", "runc") if not shutil.which(name)]:
+        return _warning(
+            "builds",
+            f"This node can't build images, because it lacks {', '.join(missing)}. Run "
+            "deploy/install.sh again, which installs Docker's programs but doesn't start Docker.",
+        )
+    return _ok("builds", "dockerd, containerd and runc are installed")
 
 
 async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:

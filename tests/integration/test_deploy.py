@@ -181,6 +181,8 @@ def test_package_install_does_not_consume_token_on_stdin(tmp_path: Path) -> None
     (tmp_path / "apt-get").chmod(0o755)
     for name in ("cat", "dirname", "sh"):
         (tmp_path / name).symlink_to(f"/bin/{name}")
+    for name in ("dockerd", "containerd"):
+        (tmp_path / name).symlink_to("/bin/true")
     setting = f"set -eu; packages=yes venv=/there here={ROOT}/deploy"
     command = ["/bin/sh", "-c", f"{setting}\n{function}\n{call}\ncat"]
     done = subprocess.run(
@@ -190,7 +192,7 @@ def test_package_install_does_not_consume_token_on_stdin(tmp_path: Path) -> None
     (asked,) = (tmp_path / "asked").read_text().splitlines()
     # The other packages are left out on a machine that runs Docker.
     assert " nftables iproute2 wireguard-tools restic rsync bubblewrap " in asked
-    assert asked.endswith((" busybox-static", " runc skopeo buildah tini"))
+    assert asked.endswith((" busybox-static", " runc skopeo tini"))
 
 
 def test_venv_does_not_overwrite_another_directory(tmp_path: Path) -> None:

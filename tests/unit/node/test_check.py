@@ -102,6 +102,16 @@ def test_missing_programs_for_volumes_are_named(monkeypatch: pytest.MonkeyPatch)
     assert "apt-get install bubblewrap restic rsync" in finding.text
 
 
+def test_missing_programs_for_builds_are_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    (tmp_path / "runc").touch(0o755)
+    finding = check.check_build_programs()
+    assert finding.severity is Severity.WARNING
+    assert "it lacks dockerd, containerd. " in finding.text
+
+
 def test_suitable_machine_passes(tmp_path: Path) -> None:
     flags = ("--state-dir", str(tmp_path), "--socket", f"{tmp_path}/s")
     done = run_check(*flags, "--listen-addr", f"127.83.{os.getpid() % 250}.1")

@@ -1,0 +1,62 @@
+"""deploy/packages installs Docker's programs for builds, and leaves Docker's services off."""
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from tests.support.machines import Machine, Machines
+from tests.support.needs import needs
+from tests.support.paths import ROOT
+
+pytestmark = needs("dockerd", "systemd-analyze")
+
+PACKAGES = f"{ROOT}/deploy/packages --no-python"
+POLICY = "/usr/sbin/policy-rc.d"
+REMOVE_DOCKER = f"""
+rm -f $(which -a dockerd) {POLICY} /etc/systemd/system/*.wants/docker.*
+mv /lib/systemd/system/docker.service /lib/systemd/system/docker.socket /root
+systemctl enable containerd
+"""
+# This stand-in enables and starts Docker unless the machine's settings forbid it, as packages do.
+APT_GET = f"""#!/bin/sh
+case "$*" in *"--no-remove docker.io") ;; *) exit 0 ;; esac
+[ ! -e /root/conflict ] || exit 100
+cp /root/docker.* /lib/systemd/system
+systemctl preset docker.service docker.socket
+systemctl is-enabled docker.service docker.socket >/root/seen
+{POLICY} docker start; echo $? >>/root/seen
+"""
+
+
+@pytest.fixture
+def machine() -> Iterator[Machine]:
+    """Yield a machine that has containerd but no Docker."""
+    with closing(Machines(["m"])) as machines:
+        made = machines.all["m"]
+        made.path("/usr/bin/apt-get").write_text(APT_GET)
+        made.shell(REMOVE_DOCKER)
+        yield made
+
+
+def test_only_the_new_services_are_off(machine: Machine) -> None:
+    machine.shell(PACKAGES)
+    assert machine.shell("cat /root/seen").split() == ["disabled", "disabled", "101"]
+    states = machine.shell("systemctl is-enabled docker docker.socket containerd")
+    assert states.split() == ["disabled", "disabled", "enabled"]
+    assert not machine.path(POLICY).exists()
+
+
+def test_conflict_is_reported_and_own_policy_is_restored(machine: Machine) -> None:
+    machine.shell(f"touch /root/conflict; echo own >{POLICY}")
+    assert "This node can't build images" in machine.shell(PACKAGES)
+    assert machine.shell(f"cat {POLICY}*") == "own\n"
+
+
+@pytest.mark.parametrize(("socket", "installs"), [("docker", False), ("podman/podman", True)])
+def test_only_a_running_docker_replaces_the_package(
+    machine: Machine, socket: str, installs: bool
+) -> None:
+    bind = f"import socket; socket.socket(socket.AF_UNIX).bind('/run/{socket}.sock')"
+    machine.shell(f'mkdir -p /run/podman; python3 -c "{bind}"')
+    assert ("docker.io" in machine.shell(PACKAGES)) == installs
