@@ -37,6 +37,7 @@ _API_VERSION_BY_MISREAD = {
     re.compile(r"RUN (--\S+\s+)*--mount=\S*\$"): (1, 42),
     re.compile(r"ADD .*(git@|git://|://\S*\.git[#\s\"])"): (1, 44),
     re.compile(r"(COPY|ADD) (--\S+\s+)*--chmod=(?![\"']?[0-7]+[\"']?\s)"): (1, 48),
+    re.compile(r"ADD (--\S+\s+)*--chown=(?!.*://).*\.(tar(\.\w+)?|t[gbx]z2?)[\s\"]"): (1, 48),
 }
 # Matches BuildKit's errors for syntax that a later version may know.
 _UNKNOWN_SYNTAX = re.compile(

@@ -31,7 +31,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def confine_step(wanted: dict[str, Any], template: dict[str, Any], bundle: Path) -> dict[str, Any]:
     """Return the step's config.json. Raise PermissionError if it mounts a foreign folder."""
     process = {key: wanted["process"][key] for key in ("user", "args", "env", "cwd")}
-    if process["user"]["uid"] != 0:
+    user = process["user"]
+    # Docker 20.10 leaves out the primary group (CVE-2022-36109).
+    user["additionalGids"] = sorted({user["gid"], *user.get("additionalGids", ())})
+    if user["uid"] != 0:
         process["capabilities"] = {"bounding": template["process"]["capabilities"]["bounding"]}
     # As for a task, the mounts of /dev come last, so that no link can lead another mount over them.
     mounts = [mount for mount in template["mounts"] if not _is_in_dev(mount)]

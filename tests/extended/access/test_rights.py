@@ -388,5 +388,6 @@ def test_engine_of_a_node_is_not_shared(clusters: Clusters, tmp_path_factory) ->
     engine = DockerCli(Path(cluster.docker_host.removeprefix("unix://")), deployer.home)
     assert "base" not in engine.do("images", "--format", "{{.Repository}}")
     (deployer.home / "Dockerfile").write_text("FROM shop/web:1")
-    assert "can't build on a manager with the runtime docker" in deployer.run("build .", 1)
+    deployer.run("build .")
+    assert "base" not in engine.do("images", "--format", "{{.Repository}}")
     check_inherits_no_options(cluster, deployer)

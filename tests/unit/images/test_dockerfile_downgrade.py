@@ -80,6 +80,7 @@ def test_known_variables_in_flags_are_expanded():
         ("COPY <<E /file\n$HOME\nE", 42),
         ("ADD https://example.com/b.git#v1 /b", 44),
         ("COPY --chown=1 --chmod=a+x b /", 48),
+        ("ADD --chown=1 app.tar.gz /", 48),
         ("ONBUILD COPY --chmod=$MODE b /", 48),
     ],
 )
