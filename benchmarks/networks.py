@@ -82,12 +82,16 @@ def _start_paths(lab: Lab) -> dict[str, Target]:
         "docker load --input /run/image.tar && docker run --detach --name web --env TASK_ID=docker "
         f"-p 8080:80 -p 8081:81 {IMAGE_MOUNT} {IMAGE} && docker exec --detach web {IPERF}"
     )
+    # Each path to `web` has its own client. Otherwise a source port would reach the task on two
+    # paths, and the task would ignore the second connection while the first is in TIME_WAIT.
+    lab.create_service("neighbour", "--network front --constraint node.hostname==n4")
+    (neighbour,) = lab.wait_for_tasks("neighbour", 1)
     targets = {
         DIRECT: Target(outside, plain.address),
         OVERLAY: Target(caller, web.address_by_network["front"]),
-        VIRTUAL: Target(caller, lab.find_virtual_address("web", "front")),
+        VIRTUAL: Target(neighbour, lab.find_virtual_address("web", "front")),
         HERE: Target(plain, web.node.address, 8080),
-        ELSEWHERE: Target(plain, caller.node.address, 8080),
+        ELSEWHERE: Target(lab.nodes[1], caller.node.address, 8080),
         # The proxy serves a node's own processes. Its task is on another node.
         PROXY: Target(caller.node, caller.node.address, 8080),
         DOCKER: Target(plain, outside.address, 8080),
