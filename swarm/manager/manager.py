@@ -139,6 +139,7 @@ class Manager:
     async def stop(self) -> None:
         """Stop immediately. To transfer leadership, call `resign` first."""
         self._is_stopped = True
+        self._audit_logger.log_new_records(self.store.audit)
         for session in list(self._sessions.values()):
             self._end_session(session, "this manager is stopping")
         await self._tasks.cancel()
@@ -337,7 +338,10 @@ class Manager:
         try:
             for effect in self.core.handle_all(events, loop.time(), time.time_ns()):
                 self._perform_effect(effect)
-            self._audit_logger.log_new_records(self.store.audit)
+            # The leader logs a record before its caller gets the answer. Followers log a tick's
+            # records together, which takes much less CPU time.
+            if self.leading or any(isinstance(event, ev.Tick) for event in events):
+                self._audit_logger.log_new_records(self.store.audit)
         except (RaftCorrupt, UnknownOperation) as error:
             self._fatal(str(error))
         except Exception as error:

@@ -322,7 +322,8 @@ class Reconciler:
         )
         if not self._in_flight:
             self._run_pass(ctx, output)
-        output.failures += self._isolation.isolate_failed(Draft(view), now_ns)
+        if self._quarantine.failure_count:
+            output.failures += self._isolation.isolate_failed(Draft(view), now_ns)
         output.next_wakeup = self._next_wakeup(ctx)
         return output
 
