@@ -21,7 +21,9 @@ Client = Callable[..., subprocess.CompletedProcess[str]]
 # `moving` names the image that gets the tag "moving".
 Change = str | dict[str, str]
 
-_COMMON_SETUP = "mkdir -p src/deep; for f in main lock src/a.txt src/deep/b.md; do echo $f >$f; done"
+_COMMON_SETUP = (
+    "mkdir -p src/deep; for f in main lock src/a.txt src/deep/b.md; do echo $f >$f; done"
+)
 _REPRODUCIBLE_TAR = "export TAR_OPTIONS='--sort=name --mtime=@0 --owner=:12 --group=:34'"
 # Builds reach no package index. These scripts read and write the same places as the real tools.
 _SCRIPT_BY_TOOL = {
@@ -45,6 +47,8 @@ class Case:
     flags: str = ""
     # If True, the BuildKit in Docker 20.10 would fail or build another image.
     needs_current_builder: bool = False
+    # Docker 20.10 leaves these mount points in the image, as empty folders.
+    old_builder_leaves: Sequence[str] = ()
 
     def build_all(self, client: Client, folder: Path, url: str) -> Iterator[Contents]:
         """Yield the image of each build. `url` serves the empty `folder`, and replaces {url}."""

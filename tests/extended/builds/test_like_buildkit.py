@@ -88,7 +88,10 @@ def test_image_equals_dockers_after_each_change(
         with pytest.raises(CommandFailed, match="too old"):
             build_case(node.swarmctl, name)
         return
+    leftovers = dict.fromkeys(case.old_builder_leaves, "755 0:0 folder")
     images = zip(build_case(node.swarmctl, name), build_case(reference, name), strict=True)
     for change, (ours, dockers) in zip(("the setup", *case.changes), images, strict=True):
-        differences = list_differences(ours, dockers)
+        differences = list_differences(
+            ours, dockers | leftovers if node.has_old_builder else dockers
+        )
         assert not differences, "\n".join((f"After {change}:", *differences))
