@@ -11,8 +11,10 @@ from __future__ import annotations
 import ctypes
 import json
 import os
-import signal
+import subprocess
 import sys
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -94,22 +96,56 @@ def _check(result: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
+@contextmanager
+def _enter_root(root: Path) -> Generator[None]:
+    """Resolve paths as the step does, so that its links can't lead to the builder's files."""
+    outside = os.open("/", os.O_RDONLY)
+    sys.meta_path.clear()  # An import would run the image's code.
+    os.chroot(root)
+    try:
+        yield
+    finally:
+        os.fchdir(outside)
+        os.chroot(".")
+
+
+@contextmanager
+def _remove_mount_points(root: Path, mounts: list[dict[str, Any]]) -> Generator[None]:
+    """Remove the empty files and folders that runc creates for mounts. Docker 20.10 leaves some."""
+    targets = [Path("/", mount["destination"]) for mount in mounts if not _is_in_dev(mount)]
+    with _enter_root(root):
+        created = {
+            path for one in targets for path in (one, *one.parents) if not os.path.lexists(path)
+        }
+    yield
+    with _enter_root(root):
+        for path in sorted(created, reverse=True):
+            with suppress(OSError):
+                if path.is_dir():
+                    path.rmdir()
+                elif not path.stat().st_size:
+                    path.unlink()
+
+
+def run_step(command: list[str]) -> int:
+    _check(_libc.mount(b"tmpfs", bytes(_PINNED), b"tmpfs", ctypes.c_ulong(0), None))
+    config = Path(command[command.index("--bundle") + 1], "config.json")
+    wanted, template = json.loads(config.read_bytes()), json.loads(_TEMPLATE.read_bytes())
+    confined = confine_step(wanted, template, config.parent)
+    config.write_text(json.dumps(confined))
+    own_mounts = [mount for mount in confined["mounts"] if mount not in template["mounts"]]
+    with _remove_mount_points(config.parent / confined["root"]["path"], own_mounts):
+        return subprocess.call(command, cwd=config.parent)
+
+
 def main() -> None:
     command = sys.argv[1:]
     try:
         for _ in range(_CGROUP_COVERS):
             _check(_libc.umount2(b"/sys/fs/cgroup", _MNT_DETACH))
-        if "run" in command or "create" in command:
-            _check(_libc.mount(b"tmpfs", bytes(_PINNED), b"tmpfs", ctypes.c_ulong(0), None))
-            config = Path(command[command.index("--bundle") + 1], "config.json")
-            wanted, template = json.loads(config.read_bytes()), json.loads(_TEMPLATE.read_bytes())
-            config.write_text(json.dumps(confine_step(wanted, template, config.parent)))
+        sys.exit(run_step(command) if "--bundle" in command else subprocess.call(command))
     except OSError as error:
         sys.exit(str(error))
-    # Python ignores these signals, and the step would inherit that.
-    for number in (signal.SIGPIPE, signal.SIGXFSZ):
-        signal.signal(number, signal.SIG_DFL)
-    os.execv(command[0], command)  # noqa: S606
 
 
 if __name__ == "__main__":

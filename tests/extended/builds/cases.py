@@ -7,7 +7,7 @@ import subprocess
 import tomllib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import chdir
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
@@ -33,7 +33,7 @@ _SCRIPT_BY_TOOL = {
 }
 
 
-class CommandFailed(Exception):
+class CommandError(Exception):
     """A client has exited with an error. The message is its output."""
 
 
@@ -47,8 +47,8 @@ class Case:
     flags: str = ""
     # If True, the BuildKit in Docker 20.10 would fail or build another image.
     needs_current_builder: bool = False
-    # Docker 20.10 leaves these mount points in the image, as empty folders.
-    old_builder_leaves: Sequence[str] = ()
+    # These differences of Docker 20.10 can't be seen in a Dockerfile, so we can't refuse them.
+    old_builder_has: Contents = field(default_factory=dict)
 
     def build_all(self, client: Client, folder: Path, url: str) -> Iterator[Contents]:
         """Yield the image of each build. `url` serves the empty `folder`, and replaces {url}."""
@@ -116,4 +116,4 @@ def _run_shell(command: str, folder: Path) -> None:
 def _run_client(client: Client, *words: str) -> None:
     done = client(*words)
     if done.returncode:
-        raise CommandFailed(f"{shlex.join(words)}: {done.stdout}{done.stderr}")
+        raise CommandError(f"{shlex.join(words)}: {done.stdout}{done.stderr}")

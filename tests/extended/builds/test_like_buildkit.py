@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.extended.builds.cases import CASES, Client, CommandFailed, load_bases
+from tests.extended.builds.cases import CASES, Client, CommandError, load_bases
 from tests.extended.builds.contents import Contents, list_differences
 from tests.support import current_docker
 from tests.support.cluster import Clusters
@@ -85,13 +85,11 @@ def test_image_equals_dockers_after_each_change(
 ) -> None:
     case = CASES[name]
     if case.needs_current_builder and node.has_old_builder:
-        with pytest.raises(CommandFailed, match="too old"):
+        with pytest.raises(CommandError, match="too old"):
             build_case(node.swarmctl, name)
         return
-    leftovers = dict.fromkeys(case.old_builder_leaves, "755 0:0 folder")
+    known = case.old_builder_has if node.has_old_builder else {}
     images = zip(build_case(node.swarmctl, name), build_case(reference, name), strict=True)
     for change, (ours, dockers) in zip(("the setup", *case.changes), images, strict=True):
-        differences = list_differences(
-            ours, dockers | leftovers if node.has_old_builder else dockers
-        )
+        differences = list_differences(ours, dockers | known)
         assert not differences, "\n".join((f"After {change}:", *differences))
