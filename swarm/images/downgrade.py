@@ -33,12 +33,14 @@ _KNOWN_FLAG = re.compile(
     r"--(platform|from|chown|chmod|link|mount|interval|timeout|retries|start-period)(=.*)?"
 )
 # Before these versions of its API, Docker accepts such an instruction but builds something else.
+# A newer parser doesn't help, because the engine itself copies the files.
 _API_VERSION_BY_MISREAD = {
-    re.compile(r"RUN (--\S+\s+)*--mount=\S*\$"): (1, 42),
+    re.compile(r"(COPY|ADD) (--\S+\s+)*--(exclude|parents)"): (1, 42),
     re.compile(r"ADD .*(git@|git://|://\S*\.git[#\s\"])"): (1, 44),
     re.compile(r"(COPY|ADD) (--\S+\s+)*--chmod=(?![\"']?[0-7]+[\"']?\s)"): (1, 48),
     re.compile(r"ADD (--\S+\s+)*--chown=(?!.*://).*\.(tar(\.\w+)?|t[gbx]z2?)[\s\"]"): (1, 48),
 }
+_MOUNT_WITH_VARIABLE = re.compile(r"(--\S+\s+)*--mount=\S*\$")
 # Matches BuildKit's errors for syntax that a later version may know.
 _UNKNOWN_SYNTAX = re.compile(
     r"unknown (instruction|flag)|unexpected key|unsupported modifier|missing ':' in substitution"
@@ -95,10 +97,15 @@ def find_misread(
     patterns = [one for one, since in _API_VERSION_BY_MISREAD.items() if api_version < since]
     for one in instructions:
         written = f"{one.keyword} {one.rest}".removeprefix("ONBUILD ")
-        has_heredoc = one.heredocs and api_version < NEW_SYNTAX_API_VERSION
-        if has_heredoc or any(pattern.match(written) for pattern in patterns):
+        if any(pattern.match(written) for pattern in patterns):
             return one
     return None
+
+
+def find_new_syntax(instructions: list[Instruction]) -> Instruction | None:
+    """Return the first instruction that Docker 20.10's own parser would take literally."""
+    found = (one for one in instructions if one.heredocs or _MOUNT_WITH_VARIABLE.match(one.rest))
+    return next(found, None)
 
 
 def is_unknown_syntax(error: str) -> bool:

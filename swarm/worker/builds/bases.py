@@ -113,6 +113,7 @@ class Bases:
             )
         tag = _local_tag(image.config_digest, wanted)
         if not await self.engine.has(tag):
+            await self.show(f"Unpacking {parse(name).familiar_name}\n")
             await self.engine.copy_in(self.store, image, tag)
         return tag
 

@@ -28,8 +28,12 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 _COPY_ALL = "FROM scratch\nCOPY . /\n"
 
 
-class _EngineTooOld(RuntimeRefused):
-    """The engine's own parser doesn't know some syntax of the Dockerfile."""
+class _UnknownSyntax(RuntimeRefused):
+    """The parser doesn't know some syntax of the Dockerfile."""
+
+
+class _Misread(RuntimeRefused):
+    """The engine would build another image than a current one, with any parser."""
 
 
 class Build:
@@ -62,6 +66,14 @@ class Build:
                 return await self._choose_parser()
         except dockerfile.DockerfileError as error:
             raise RuntimeRefused(f"dockerfile parse error line {error}") from None
+        except (_UnknownSyntax, _Misread) as error:
+            # Unknown syntax can also be a typing error.
+            verb = "is" if isinstance(error, _Misread) else "may be"
+            raise RuntimeRefused(
+                f"This node's Docker {await self._engine.read_version()} {verb} too old for the "
+                f"Dockerfile ({self._as_written(str(error))}). Install Docker 28.5 or later on the "
+                "node, or build elsewhere and use `swarmctl image load`."
+            ) from None
         except RuntimeRefused as error:
             raise RuntimeRefused(self._as_written(str(error))) from None
         except RuntimeFailed as error:
@@ -69,41 +81,36 @@ class Build:
 
     async def _choose_parser(self) -> api.Image:
         """Build with the engine's own parser if it can, because that needs no download."""
-        version, api_version = await self._engine.read_version()
+        api_version = await self._engine.read_api_version()
         try:
             return await self._build_image(await asyncio.to_thread(self._adapt_text, api_version))
-        except _EngineTooOld as error:
-            problem = (
-                f"This node's Docker {version} may be too old for the Dockerfile ({error}). "
-                "Install Docker 28.5 or later on the node, or build elsewhere and use "
-                "`swarmctl image load`."
-            )
-        parser = dockerfile.syntax_image(self._text)
-        if not parser:
-            raise RuntimeRefused(problem)
-        try:
-            tag = await self._bases.provide(parser, "", must_exist=True)
-        except (RuntimeRefused, RuntimeFailed) as error:
-            await self._show(f"WARNING: The parser of `# syntax=` is not available. {error}\n")
-            raise RuntimeRefused(problem) from None
+        except _UnknownSyntax as unknown:
+            parser = dockerfile.syntax_image(self._text)
+            if not parser:
+                raise
+            try:
+                tag = await self._bases.provide(parser, "", must_exist=True)
+            except (RuntimeRefused, RuntimeFailed) as error:
+                await self._show(f"WARNING: The parser of `# syntax=` is not available. {error}\n")
+                raise unknown from None
         self._written_name_by_tag[tag] = parser
-        try:
-            return await self._build_image(downgrade.Downgraded(self._text.replace(parser, tag, 1)))
-        except _EngineTooOld:
-            raise RuntimeRefused(problem) from None
+        return await self._build_image(downgrade.Downgraded(self._text.replace(parser, tag, 1)))
 
     def _adapt_text(self, api_version: tuple[int, ...]) -> downgrade.Downgraded:
         """Return the Dockerfile for the engine's own parser, unless it names a foreign one."""
         dockerfile.parse(self._text)
-        older = downgrade.Downgraded(downgrade.without_official_syntax(self._text))
-        if dockerfile.syntax_image(older.text):
-            return older
-        if api_version < downgrade.NEW_SYNTAX_API_VERSION:
+        adapted = downgrade.Downgraded(downgrade.without_official_syntax(self._text))
+        has_own_parser = not dockerfile.syntax_image(adapted.text)
+        has_old_parser = has_own_parser and api_version < downgrade.NEW_SYNTAX_API_VERSION
+        if has_old_parser:
             arguments, target = self._settings.build_args, self._settings.target
-            older = downgrade.downgrade(older.text, arguments, self._automatic, target=target)
-        if one := downgrade.find_misread(dockerfile.parse(older.text), api_version):
-            raise _EngineTooOld(f"it would misread line {one.line}, {one.keyword} {one.rest:.80}")
-        return older
+            adapted = downgrade.downgrade(adapted.text, arguments, self._automatic, target=target)
+        instructions = dockerfile.parse(adapted.text)
+        if one := downgrade.find_misread(instructions, api_version):
+            raise _Misread(f"line {one.line}: {one.keyword} {one.rest:.80}")
+        if has_old_parser and (one := downgrade.find_new_syntax(instructions)):
+            raise _UnknownSyntax(f"line {one.line}: {one.keyword} {one.rest:.80}")
+        return adapted
 
     async def _build_image(self, adapted: downgrade.Downgraded) -> api.Image:
         """Give each base a name that only this image has in the engine, and run the build."""
@@ -123,6 +130,7 @@ class Build:
             tags = [(use, tag_by_base[use.name, use.platform]) for use in uses]
             text = await asyncio.to_thread(rename_bases, adapted.text, tags)
             async with self._run_dockerfile(text, settings, self._folders) as tag:
+                await self._show("Storing the new layers\n")
                 return await self._engine.copy_out(self._store, tag, list(settings.names))
 
     @asynccontextmanager
@@ -156,7 +164,7 @@ class Build:
             yield tag
         except RuntimeRefused as error:
             if downgrade.is_unknown_syntax(str(error)):
-                raise _EngineTooOld(str(error)) from None
+                raise _UnknownSyntax(str(error)) from None
             raise
         finally:
             await uninterrupted(self._engine.remove_tag(tag))

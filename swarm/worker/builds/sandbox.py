@@ -69,6 +69,7 @@ unshare --mount sh -ec 'umount -l {root} {root}; mkdir {leaf}; echo 1 >{leaf}/cg
 """
 # The builder takes this script for runc. Only the script uncovers the writable cgroups.
 _STEP_RUNTIME_SCRIPT = """#!/bin/sh
+case $1 in --version | features) exec {program} "$1" ;; esac
 exec unshare --mount {python} -I -S /sandbox/step_runtime.py {program} "$@"
 """
 

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm.images.dockerfile import DockerfileError, parse
-from swarm.images.downgrade import downgrade, find_misread, without_official_syntax
+from swarm.images.downgrade import downgrade, find_misread, find_new_syntax, without_official_syntax
 from tests.support.heredocs import HEREDOCS, run_heredoc
 
 
@@ -76,8 +76,7 @@ def test_known_variables_in_flags_are_expanded():
 @pytest.mark.parametrize(
     ("line", "known_since"),
     [
-        ("RUN --mount=type=cache,target=$HOME/.cache make", 42),
-        ("COPY <<E /file\n$HOME\nE", 42),
+        ("COPY --link --exclude=*.md . /", 42),
         ("ADD https://example.com/b.git#v1 /b", 44),
         ("COPY --chown=1 --chmod=a+x b /", 48),
         ("ADD --chown=1 app.tar.gz /", 48),
@@ -85,9 +84,15 @@ def test_known_variables_in_flags_are_expanded():
     ],
 )
 def test_instruction_is_misread_only_by_older_engines(line, known_since):
-    instructions = parse(f"FROM a\nCOPY --chmod=0644 .git /\nRUN --mount=dst=/a echo $A\n{line}\n")
+    instructions = parse(f"FROM a\nCOPY --chmod=0644 .git /\n{line}\n")
     assert find_misread(instructions, (1, known_since - 1)) == instructions[-1]
     assert find_misread(instructions, (1, known_since)) is None
+
+
+@pytest.mark.parametrize("line", ["RUN --mount=dst=$HOME/.cache make", "COPY <<E /file\n$HOME\nE"])
+def test_unknown_variable_needs_a_newer_parser(line):
+    older = parse(downgrade(f"FROM a\nRUN --mount=dst=/a echo $A\n{line}\n", {}).text)
+    assert find_new_syntax(older) == older[-1]
 
 
 def test_heredoc_without_an_end_is_refused():

@@ -23,7 +23,7 @@ from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.runtime.docker import errors
 from swarm.worker.runtime.docker.added_images import AddedImages
 from swarm.worker.runtime.docker.loopback_registry import open_registry
-from swarm.worker.runtime.docker.podman import is_podman
+from swarm.worker.runtime.docker.podman import is_podman, ping_engine
 from swarm.worker.runtime.docker.space import BuildCache, image_parts, read_usage
 from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused, Storage
 
@@ -226,11 +226,13 @@ class DockerImages(ImageEngine):
         with suppress(DockerError, aiohttp.ClientError, OSError):
             await self.docker.images.delete(name, force=True)
 
-    async def read_version(self) -> tuple[str, tuple[int, ...]]:
-        """Return the engine's version, and that of its API."""
+    async def read_version(self) -> str:
         async with errors.engine_errors("reach Docker"):
-            found = await self.docker.version()
-        return found["Version"].partition("+")[0], tuple(map(int, found["ApiVersion"].split(".")))
+            return (await self.docker.version())["Version"].partition("+")[0]
+
+    async def read_api_version(self) -> tuple[int, ...]:
+        async with errors.engine_errors("reach Docker"):
+            return tuple(map(int, (await ping_engine(self.docker))["Api-Version"].split(".")))
 
     async def is_local_docker(self) -> bool:
         """Return False for an engine behind TCP, and for Podman, which has no BuildKit."""
