@@ -75,9 +75,11 @@ def _pin_bind(mount: dict[str, Any]) -> dict[str, Any]:
     """Check a mount's source, and give it a path that no other step can change.
 
     A parallel step could otherwise replace a folder of a shared cache with a link (CVE-2024-23651).
+    BuildKit has resolved all links, so a new one is an attack, even if it stays in the storage.
     """
     opened = Path(f"/proc/self/fd/{os.open(mount['source'], os.O_PATH)}")
-    if not str(opened.readlink()).startswith(_MOUNTABLE):
+    found = opened.readlink()
+    if found != Path(mount["source"]) or not found.is_relative_to(_MOUNTABLE):
         raise PermissionError(
             f"The source of the mount at {mount['destination']} is outside the build."
         )
