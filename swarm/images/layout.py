@@ -298,6 +298,8 @@ class Layout:
         manifest, digest = self._read_manifest(descriptor, architecture)
         config = self.read_json(manifest["config"]["digest"])
         layers = tuple(layer["digest"] for layer in manifest["layers"])
+        # BuildKit writes null for an image without layers.
+        config["rootfs"]["diff_ids"] = config["rootfs"]["diff_ids"] or []
         if len(layers) != len(config["rootfs"]["diff_ids"]):
             raise ImageDamaged(f"image {digest} has layers that don't match its configuration")
         if len(layers) > IMAGE_LAYERS_MAX:

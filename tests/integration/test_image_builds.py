@@ -186,3 +186,9 @@ async def test_failed_build_shows_no_argument(builder: Builder) -> None:
         with pytest.raises(RuntimeRefused) as refusal:
             await builder.run_steps(f"ARG TOKEN\n{step}", build_args=arguments)
         assert "hunter" not in builder.output + str(refusal.value)
+
+
+async def test_image_without_layers_can_be_a_base(builder: Builder) -> None:
+    builder.id_by_base["empty"] = (await builder.build("FROM scratch\nENV NAME=made")).id
+    image = await builder.build("FROM empty\nCOPY deep/file /$NAME")
+    assert list(builder.read_files(image)) == ["made"]

@@ -114,7 +114,7 @@ def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
         return {"mediaType": LAYER_TYPE, "digest": digest, "size": size}
 
     for image in _limit_images(source.read_json("manifest.json")):
-        layers = list(map(copy_layer, image["Layers"]))
+        layers = list(map(copy_layer, image["Layers"] or ()))
         descriptor = write_manifest(layout, source.open(image["Config"]), layers)
         layout.read_image(descriptor)
         loaded.append(Loaded(descriptor, _short_names(image.get("RepoTags") or [])))
