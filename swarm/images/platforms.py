@@ -17,10 +17,12 @@ def automatic_arguments(machine: str, target_platform: str) -> dict[str, str]:
     """Return the values of BUILDARCH, TARGETARCH and the other automatic arguments.
 
     `machine` is `uname -m` of the node that builds. `target_platform` is written
-    OS/ARCHITECTURE[/VARIANT]. If it is empty, the image is built for that node.
+    OS/ARCHITECTURE[/VARIANT]. That node supplies a missing OS or architecture.
     """
     own = f"linux/{machine}"
-    return _arguments("BUILD", own) | _arguments("TARGET", target_platform or own)
+    target = own if target_platform in ("", "linux") else target_platform.lower()
+    target = target if "/" in target else f"linux/{target}"
+    return _arguments("BUILD", own) | _arguments("TARGET", target)
 
 
 def uses_automatic_arguments(instructions: list[Instruction]) -> bool:

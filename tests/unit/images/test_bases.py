@@ -59,3 +59,11 @@ def test_renaming_changes_nothing_but_the_names():
         "FROM --platform=$BUILDPLATFORM new as ab\n\nFROM ab\n"
         "RUN --mount=from=ab --mount=ro,\\\n# from=a\nfrom=new,dst=/ --mount=from=new echo from=a\n"
     )
+
+
+@pytest.mark.parametrize(
+    ("written", "platform"),
+    [("arm64", "linux/arm64"), ("linux", "linux/amd64"), ("Linux/ARM64", "linux/arm64")],
+)
+def test_short_platform_is_completed(written, platform):
+    assert automatic_arguments("x86_64", written)["TARGETPLATFORM"] == platform
