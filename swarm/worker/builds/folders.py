@@ -147,6 +147,9 @@ def read_folder(root: Path) -> Folders:
     reader = ContextReader({"": Folder(root)})
 
     async def ask(query: api.ContextQuery) -> AsyncIterator[api.ContextAnswer]:
+        if query.HasField("listing"):
+            # A Dockerfile chooses these patterns, and matching one can take hours.
+            query = api.ContextQuery(listing=api.ContextQuery.Listing())
         answers = reader.answer(query)
         while answer := await asyncio.to_thread(next, answers, None):
             yield answer

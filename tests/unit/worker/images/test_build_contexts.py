@@ -11,7 +11,7 @@ from swarm import api
 from swarm.api.v1.buildkit_pb2 import BuildkitPacket
 from swarm.host.background import cooperative_iter
 from swarm.images.context import CAPABILITIES
-from swarm.worker.builds.folders import Folders, unpack_context
+from swarm.worker.builds.folders import Folders, unpack_context, write_folder
 from swarm.worker.runtime.port import RuntimeRefused
 
 
@@ -139,3 +139,9 @@ async def test_client_cannot_set_buildkits_other_fields():
     with_device_number = api.ContextEntry.FromString(plain + b"\x40\x07")
     first, *_ = await send_listing(api.ContextAnswer(entries=[with_device_number], is_last=True))
     assert first.entry.SerializeToString() == plain
+
+
+async def test_node_matches_no_patterns_of_a_dockerfile(tmp_path):
+    sent, listing = asyncio.Queue[BuildkitPacket](), api.ContextQuery.Listing(paths=["*a*a*b"])
+    await write_folder(tmp_path, {"aaa": ""}).transfer(listing, cooperative_iter(()), sent.put)
+    assert sent.get_nowait().entry.path == b"aaa"
