@@ -82,7 +82,7 @@ def rename_bases(text: str, names: Iterable[tuple[BaseUse, str]]) -> str:
             lines[place] = [" ".join(words)] + [""] * (one.last_line - one.line)
         else:
             # The flags come first, so the first match outside a comment is one of them.
-            flag = rf"""(?mi)^(?!\s*#)(.*?\bfrom=["']?){re.escape(use.name)}(?![^\s,"'\\`])"""
+            flag = rf"""(?mi)^(?![ \t]*#)(.*?\bfrom=["']?){re.escape(use.name)}(?![^\s,"'\\`])"""
             lines[place] = re.sub(flag, rf"\g<1>{name}", "\n".join(lines[place]), count=1).split(
                 "\n"
             )

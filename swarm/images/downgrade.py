@@ -36,7 +36,7 @@ _KNOWN_FLAG = re.compile(
 # A newer parser doesn't help, because the engine itself copies the files.
 _API_VERSION_BY_MISREAD = {
     re.compile(r"(COPY|ADD) (--\S+\s+)*--(exclude|parents)"): (1, 42),
-    re.compile(r"ADD .*(git@|git://|://\S*\.git[#\s\"])"): (1, 44),
+    re.compile(r"ADD .*(git@|git://|://(?:(?!://)\S)*\.git[#\s\"])"): (1, 44),
     re.compile(r"(COPY|ADD) (--\S+\s+)*--chmod=(?![\"']?[0-7]+[\"']?\s)"): (1, 48),
     re.compile(r"ADD (--\S+\s+)*--chown=(?!.*://).*\.(tar(\.\w+)?|t[gbx]z2?)[\s\"]"): (1, 48),
 }

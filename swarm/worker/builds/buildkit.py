@@ -20,7 +20,7 @@ _ERROR_NOISE = re.compile(
     r"failed to solve( with frontend \S+)?: |rpc error: code = \w+ desc = "
     r"|failed to (create LLB definition|build LLB): |executor failed running \[.*\]: "
     r'|process ".*" did not complete successfully: |failed to calculate checksum of ref \S+: '
-    r"|failed to compute cache key: |failed to walk \S+: |/\S+/buildkit-mount\d+"
+    r"|failed to compute cache key: |failed to walk \S+: |(?<![^\s\"])/[^\s\"]+/buildkit-mount\d+"
 )
 _MESSAGE_BYTES_MAX = 16 << 20  # A single message can contain a lot of output.
 
