@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 
 from swarm.model import reference
+from swarm.model.limits import DOCKERFILE_BYTES_MAX
 
 INSTRUCTIONS = frozenset(
     [
@@ -36,6 +37,7 @@ INSTRUCTIONS = frozenset(
         "WORKDIR",
     ]
 )
+VALUES_TOO_LONG = "1: the values of the variables are too long. Shorten them."
 _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
 # A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
 _HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(?P<quote>['"]?)(?P<name>[\w.-]+)(?P=quote)""")
@@ -82,6 +84,19 @@ class Instruction:
                 return flags, self.rest[word.start() :]
             flags.append(word[0])
         return flags, ""
+
+
+class _LimitedValues(dict[str, str]):
+    """Variables that can't be read without end. Each `ARG A=$A$A` doubles a value."""
+
+    _read_length = 0
+
+    def __getitem__(self, name: str) -> str:
+        value = super().__getitem__(name)
+        self._read_length += len(value)
+        if self._read_length > DOCKERFILE_BYTES_MAX:
+            raise DockerfileError(VALUES_TOO_LONG)
+        return value
 
 
 def split_lines(text: str) -> list[str]:
@@ -133,7 +148,7 @@ def global_arguments(
     An unset variable counts as empty here, as in Docker. `Variables` can't do the same, because
     in later lines the base image may set the variable.
     """
-    values = {name: build_args.get(name, value) for name, value in automatic.items()}
+    values = _LimitedValues({key: build_args.get(key, value) for key, value in automatic.items()})
     for one in takewhile(lambda one: one.keyword == "ARG", instructions):
         for name, equals, default in (word.partition("=") for word in split_words(one.rest)):
             default = expand(default, values) if equals else values.get(name, "")
@@ -263,7 +278,8 @@ def expand(text: str, values: Mapping[str, str]) -> str:
     """Expand the variables in `text`. Variables missing from `values` are treated as empty."""
 
     def look_up(match: re.Match[str]) -> str:
-        known = values.get(match[1] or match[4], "")
+        name = match[1] or match[4]
+        known = values[name] if name in values else ""  # noqa: SIM401 - `get` has no limit
         if match[2] == "-":
             return known or expand(match[3], values)
         if match[2] == "+":

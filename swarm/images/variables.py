@@ -8,7 +8,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from swarm.images.dockerfile import Instruction, expand, split_words
+from swarm.images.dockerfile import (
+    VALUES_TOO_LONG,
+    DockerfileError,
+    Instruction,
+    expand,
+    split_words,
+)
+from swarm.model.limits import DOCKERFILE_BYTES_MAX
 
 # Matches a backslash escape, a variable reference, or a `${...}` form that we can't expand.
 _SPECIAL = re.compile(r"\\.|\$\{(\w+)(?::[-+][^}$\\]*)?\}|\$(\w+)|\$\{", re.DOTALL)
@@ -20,6 +27,7 @@ class Variables:
         self._before_first_stage = dict(automatic)
         self._values = self._before_first_stage
         self._values_by_stage: dict[str, dict[str, str]] = {}
+        self._read_length = 0
 
     def apply(self, one: Instruction) -> None:
         """Update the variables. Call this on each instruction in turn."""
@@ -41,6 +49,9 @@ class Variables:
         for match in _SPECIAL.finditer(text):
             if match[0] != "\\$" and (match[1] or match[2]) not in self._values:
                 return None
+            self._read_length += len(self._values.get(match[1] or match[2], ""))
+            if self._read_length > DOCKERFILE_BYTES_MAX:
+                raise DockerfileError(VALUES_TOO_LONG)
         return "$".join(expand(part, self._values) for part in text.split("\\$"))
 
     def _set(self, name: str, value: str | None) -> None:

@@ -9,7 +9,7 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
@@ -69,7 +69,9 @@ class BuildSource:
         The builder may have been given the Dockerfile converted to older syntax, so both forms are
         searched.
         """
-        older = dockerfile.parse(downgrade(self.text.decode(errors="replace"), {}).text)
+        older: list[Instruction] = []
+        with suppress(DockerfileError):
+            older = dockerfile.parse(downgrade(self.text.decode(errors="replace"), {}).text)
         line = dockerfile.line_of([*self.instructions, *older], step)
         return next((one for one in self.instructions if one.line == line), None)
 
@@ -203,7 +205,10 @@ def list_bases(
     if uses_automatic_arguments(instructions):
         machine = client.nodes.get("self").node.description.platform.architecture
         automatic = automatic_arguments(machine, settings.platform)
-    return base_images(instructions, settings, automatic)
+    try:
+        return base_images(instructions, settings, automatic)
+    except DockerfileError as error:
+        raise SwarmError(f"dockerfile parse error line {error}") from None
 
 
 def _add_logins(settings: api.BuildSettings) -> str:

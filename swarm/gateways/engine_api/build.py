@@ -122,12 +122,12 @@ def _receive_context(upload: IO[bytes], archive: IO[bytes], settings: api.BuildS
         if text is None:
             raise ApiError(f"Cannot locate specified Dockerfile: {settings.dockerfile}")
         instructions = dockerfile.parse(text.decode(errors="replace"))
+        automatic = automatic_arguments(platform.machine(), settings.platform)
+        settings.bases[:] = base_images(instructions, settings, automatic)
     except (UnusableArchive, OSError) as error:
         raise ApiError(f"The build context can't be used: {error}") from None
     except dockerfile.DockerfileError as error:
         raise ApiError(f"dockerfile parse error line {error}") from None
-    automatic = automatic_arguments(platform.machine(), settings.platform)
-    settings.bases[:] = base_images(instructions, settings, automatic)
     archive.seek(0)
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.images.bases import BaseUse, list_uses, rename_bases
-from swarm.images.dockerfile import parse
+from swarm.images.dockerfile import DockerfileError, parse
 from swarm.images.platforms import automatic_arguments
 
 
@@ -67,3 +67,8 @@ def test_renaming_changes_nothing_but_the_names():
 )
 def test_short_platform_is_completed(written, platform):
     assert automatic_arguments("x86_64", written)["TARGETPLATFORM"] == platform
+
+
+def test_argument_cannot_double_without_end():
+    with pytest.raises(DockerfileError, match="too long"):
+        uses_of("ARG A=x\n" + "ARG A=$A$A\n" * 25 + "FROM a")

@@ -121,3 +121,8 @@ def test_newer_flags_are_dropped_only_from_unused_stages(last_stage, target, is_
     text = f"FROM a AS first\nCOPY --exclude=x \\\n . .\nFROM a AS second\n{last_stage}\n"
     older = downgrade(text, {}, target=target).text
     assert (". ." in older, older.count("\n")) == (is_kept, text.count("\n"))
+
+
+def test_variable_cannot_double_without_end():
+    with pytest.raises(DockerfileError, match="too long"):
+        downgrade("FROM a\nENV A=x\n" + "ENV A=$A$A\n" * 25, {})
