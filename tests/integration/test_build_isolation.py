@@ -265,3 +265,10 @@ async def test_step_gets_proxies_and_its_output_is_limited(
         await node.run_steps(steps)
     assert "=http://upper:1==\n" + "x" * 100_000 in node.output
     assert "output clipped" in node.output
+
+
+async def test_engine_that_stops_listening_is_replaced(node: Builder):
+    await node.build("FROM scratch\nCOPY . /")
+    (listener,) = node.images.builder.folder.glob("engines/*/build-*/socket/docker.sock")
+    listener.unlink()
+    await node.build("FROM scratch\nCOPY . /")

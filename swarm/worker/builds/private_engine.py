@@ -136,7 +136,9 @@ class PrivateEngine:
         with running.network.entered():
             is_cut_off = self._connect_build and "eth0" not in dict(socket.if_nameindex()).values()
         is_outdated = self._builds == 1 and running.version != _identify_dockerd()
-        return not (running.sandbox.has_ended or is_cut_off or is_outdated)
+        # The sandbox ends a moment later than its engine.
+        has_died = running.sandbox.has_ended or not is_listening(Path(running.images.socket_path))
+        return not (has_died or is_cut_off or is_outdated)
 
     async def _start_sandbox(self) -> _Running:
         version = _identify_dockerd()
