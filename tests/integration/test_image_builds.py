@@ -8,7 +8,7 @@ import secrets
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -192,3 +192,16 @@ async def test_image_without_layers_can_be_a_base(builder: Builder) -> None:
     builder.id_by_base["empty"] = (await builder.build("FROM scratch\nENV NAME=made")).id
     image = await builder.build("FROM empty\nCOPY deep/file /$NAME")
     assert list(builder.read_files(image)) == ["made"]
+
+
+@pytest.mark.parametrize("builder", ["docker"], indirect=True)
+async def test_prune_removes_the_tag_of_an_interrupted_build(builder: Builder) -> None:
+    with (
+        patch.object(DockerImages, "copy_out"),
+        patch.object(DockerImages, "remove_tag", autospec=True) as remove_tag,
+    ):
+        await builder.build("FROM scratch\nCOPY . /")
+    engine, tag = remove_tag.call_args.args
+    assert await engine.has(tag)
+    await builder.images.builder.prune()
+    assert not await engine.has(tag)

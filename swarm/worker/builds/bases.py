@@ -22,11 +22,8 @@ from swarm.worker.images.registry import can_pull, pull_with_skopeo
 from swarm.worker.images.resolver import Resolver
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from swarm.worker.runtime.docker.images import DockerImages
+from swarm.worker.runtime.docker.images import LOCAL_DOMAIN, DockerImages
 from swarm.worker.runtime.port import RuntimeRefused
-
-# The reserved domain .invalid never resolves, so no registry can answer for these names.
-LOCAL_DOMAIN = "swarm.invalid"
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from swarm.images.bases import BaseUse, list_uses, rename_bases
 from swarm.images.platforms import automatic_arguments
 from swarm.model.limits import BUILD_OUTPUT_BYTES_PER_S
 from swarm.model.messages import copy_with
-from swarm.worker.builds.bases import LOCAL_DOMAIN, Bases
+from swarm.worker.builds.bases import Bases
 from swarm.worker.builds.buildkit import run_buildkit
 from swarm.worker.builds.folders import Folders, write_folder
 from swarm.worker.builds.progress import ArgumentHider, Progress
@@ -150,7 +150,8 @@ class Build:
         self, text: str, settings: api.BuildSettings, folders: Folders, context: str = ""
     ) -> AsyncGenerator[str]:
         """Yield the tag of the built image. Afterwards only BuildKit's cache keeps its layers."""
-        tag, progress = f"{LOCAL_DOMAIN}/build:{secrets.token_hex(8)}", Progress(self._as_written)
+        tag = f"{self._engine.build_repository}:{secrets.token_hex(8)}"
+        progress = Progress(self._as_written)
         try:
             async with self._store.scratch_dir() as folder:
                 files = await finish_in_thread(write_folder, folder / "files", {"Dockerfile": text})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -27,6 +28,9 @@ from swarm.worker.runtime.docker.podman import is_podman, ping_engine
 from swarm.worker.runtime.docker.space import BuildCache, image_parts, read_usage
 from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused, Storage
 
+# The reserved domain .invalid never resolves, so no registry can answer for these names.
+LOCAL_DOMAIN = "swarm.invalid"
+
 
 class DockerImages(ImageEngine):
     """A client for Docker's image store and builder.
@@ -42,6 +46,8 @@ class DockerImages(ImageEngine):
         self.docker = docker
         self._added = AddedImages(docker, records / "added")
         self._cache = BuildCache(docker, records / "builds")
+        # Holds the temporary tags of builds. Other nodes on the same Docker have other names.
+        self.build_repository = f"{LOCAL_DOMAIN}/{hashlib.sha256(bytes(records)).hexdigest()[:16]}"
 
     async def has(self, reference: str) -> bool:
         async with errors.engine_errors(f'look for image "{reference}"'):
@@ -88,6 +94,11 @@ class DockerImages(ImageEngine):
 
     async def prune_cache(self) -> int:
         async with errors.engine_errors("prune the build cache"):
+            # Docker can tag an image after its build was cancelled, or after the agent has died.
+            for image in await self.docker.images.list():
+                for tag in image["RepoTags"] or ():
+                    if tag.startswith(f"{self.build_repository}:"):
+                        await self.remove_tag(tag)
             return await self._cache.prune()
 
     async def measure_storage(self, volume_names: Collection[str]) -> Storage:
