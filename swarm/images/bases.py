@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from swarm import api
@@ -41,10 +42,11 @@ def list_uses(
 
     As in BuildKit, an additional context takes the place of a stage or an image with its name.
     """
+    context_by_key = {image_key(name.lower()): name for name in settings.contexts}
+    instructions = _replace_stages(instructions, context_by_key)
     values = global_arguments(instructions, settings.build_args, automatic)
     unused = unused_stages(instructions, settings.target, values)
     unused_lines = {one.line for stage in unused for one in stage}
-    context_by_key = {image_key(name.lower()): name for name in settings.contexts}
     stages = [one for one in instructions if one.keyword == "FROM"]
     line_by_stage = {name: one.line for one in stages for name in _stage_words(one)[2:]}
     for one in (one for one in instructions if one.line not in unused_lines):
@@ -54,10 +56,11 @@ def list_uses(
         for name in sources_of(one, values):
             # FROM sees only the earlier stages.
             line = line_by_stage.get(name.lower())
-            is_stage = line is not None and (one.keyword != "FROM" or line < one.line)
+            if line is not None and (one.keyword != "FROM" or line < one.line):
+                continue
             if context := context_by_key.get(image_key(name.lower())):
                 yield BaseUse(one, name, platform, context, settings.contexts[context])
-            elif name and not (is_stage or name == "scratch" or name.isdecimal()):
+            elif name and not (name == "scratch" or name.isdecimal()):
                 yield BaseUse(one, name, platform, "", name)
 
 
@@ -87,6 +90,22 @@ def rename_bases(text: str, names: Iterable[tuple[BaseUse, str]]) -> str:
                 "\n"
             )
     return "\n".join(lines) + "\n"
+
+
+def _replace_stages(instructions: list[Instruction], contexts: Container[str]) -> list[Instruction]:
+    """Turn each stage with the name of a context into one FROM that covers all its lines."""
+    kept: list[Instruction] = []
+    name = ""
+    for one in instructions:
+        if one.keyword == "FROM":
+            name = "".join(word for word in _stage_words(one)[2:] if image_key(word) in contexts)
+        if not name:
+            kept.append(one)
+        elif one.keyword == "FROM":
+            kept.append(replace(one, rest=" ".join([*one.split_flags()[0], name, "AS", name])))
+        else:
+            kept[-1] = replace(kept[-1], last_line=one.last_line)
+    return kept
 
 
 def _stage_words(one: Instruction) -> list[str]:

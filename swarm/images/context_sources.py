@@ -53,8 +53,8 @@ def _list_sources(one: Instruction, context: str) -> list[str]:
         return ["."]  # A later stage may run its trigger.
     flags, arguments = one.split_flags()
     if one.keyword == "FROM":
-        base = "".join(split_words(arguments)[:1])
-        return ["."] if context and ("$" in base or is_context(base)) else []
+        names = split_words(arguments)[::2]  # A context can replace the base or the stage.
+        return ["."] if context and any("$" in name or is_context(name) for name in names) else []
     if one.keyword == "RUN":
         mounts = (_parse_mount(flag) for flag in flags if flag.startswith("--mount="))
         return [

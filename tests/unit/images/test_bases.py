@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.images.bases import BaseUse, list_uses, rename_bases
+from swarm.images.context_sources import list_sources
 from swarm.images.dockerfile import DockerfileError, parse
 from swarm.images.platforms import automatic_arguments
 
@@ -47,7 +48,7 @@ def test_only_the_images_of_needed_stages_are_bases(text, images):
 def test_context_takes_the_place_of_an_image_or_stage():
     text = "FROM scratch AS files\nFROM docker.io/library/a:latest\nCOPY --from=files / /"
     uses = uses_of(text, contexts={"a": "b:1", "files": ""})
-    assert [(use.context, use.image) for use in uses] == [("a", "b:1"), ("files", "")]
+    assert [(use.context, use.image) for use in uses] == [("files", ""), ("a", "b:1")]
 
 
 def test_renaming_changes_nothing_but_the_names():
@@ -72,3 +73,10 @@ def test_short_platform_is_completed(written, platform):
 def test_argument_cannot_double_without_end():
     with pytest.raises(DockerfileError, match="too long"):
         uses_of("ARG A=x\n" + "ARG A=$A$A\n" * 25 + "FROM a")
+
+
+def test_context_replaces_a_whole_stage():
+    text = "FROM unneeded AS files\nRUN false\nFROM scratch\nCOPY --from=0 / /\n"
+    (use,) = uses_of(text, contexts={"files": ""})
+    assert rename_bases(text, [(use, "new")]).startswith("FROM new as files\n\nFROM scratch\n")
+    assert list_sources(parse(text), "files") == ["."]
