@@ -86,9 +86,8 @@ def rename_bases(text: str, names: Iterable[tuple[BaseUse, str]]) -> str:
         else:
             # The flags come first, so the first match outside a comment is one of them.
             flag = rf"""(?mi)^(?![ \t]*#)(.*?\bfrom=["']?){re.escape(use.name)}(?![^\s,"'\\`])"""
-            lines[place] = re.sub(flag, rf"\g<1>{name}", "\n".join(lines[place]), count=1).split(
-                "\n"
-            )
+            renamed = re.sub(flag, rf"\g<1>{name}", "\n".join(lines[place]), count=1)
+            lines[place] = renamed.split("\n")
     return "\n".join(lines) + "\n"
 
 

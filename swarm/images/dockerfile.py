@@ -39,13 +39,14 @@ INSTRUCTIONS = frozenset(
 )
 VALUES_TOO_LONG = "1: the values of the variables are too long. Shorten them."
 _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
+_SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
 # A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
 _HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(?P<quote>['"]?)(?P<name>[\w.-]+)(?P=quote)""")
 # Matches one shell word, which may contain spaces inside quotes.
 _WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|\S)+""")
-# Matches $A, ${A}, ${A:-word}, ${A:+word} and ${A:?word}. The word may contain further such forms.
-_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+?])((?:\{[^{}]*\}|[^{}])*))?\}|(\w+))")
-_FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)")
+# Matches $A, ${A}, ${A:-word}, ${A:+word} and ${A:?word}, also without colons. Words can be nested.
+_VARIABLE = re.compile(r"\$(?:\{(\w+)(?:(:?[-+?])((?:\{[^{}]*\}|[^{}])*))?\}|(\w+))")
+_FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)", re.IGNORECASE)
 
 
 class DockerfileError(ValueError):
@@ -109,6 +110,20 @@ def syntax_image(text: str) -> str:
     return _directives(split_lines(text)).get("syntax", "")
 
 
+def with_syntax_image(text: str, image: str) -> str:
+    """Replace every `# syntax=` line with one for `image`, or with none if that is empty.
+
+    Blank lines after the leading comments keep the line numbers. They can't go in a directive's
+    place, because parsers ignore any directives that follow a blank line.
+    """
+    lines = split_lines(text)
+    head = list(takewhile(lambda line: line.strip()[:1] in ("", "#"), lines))
+    kept = [f"# syntax={image}"] if image else []
+    kept += [line for line in head if not _SYNTAX_LINE.match(line.strip())]
+    lines[: len(head)] = kept + [""] * (len(head) - len(kept))
+    return "\n".join(lines) + "\n"
+
+
 def parse(text: str) -> list[Instruction]:
     """Return the instructions of a Dockerfile. Raise DockerfileError if its syntax is invalid."""
     lines = split_lines(text)
@@ -151,8 +166,8 @@ def global_arguments(
     values = _LimitedValues({key: build_args.get(key, value) for key, value in automatic.items()})
     for one in takewhile(lambda one: one.keyword == "ARG", instructions):
         for name, equals, default in (word.partition("=") for word in split_words(one.rest)):
-            default = expand(default, values) if equals else values.get(name, "")
-            values[name] = build_args.get(name, default)
+            if equals or name in build_args:
+                values[name] = build_args.get(name, expand(default, values))
     return values
 
 
@@ -280,10 +295,11 @@ def expand(text: str, values: Mapping[str, str]) -> str:
     def look_up(match: re.Match[str]) -> str:
         name = match[1] or match[4]
         known = values[name] if name in values else ""  # noqa: SIM401 - `get` has no limit
-        if match[2] == "-":
-            return known or expand(match[3], values)
-        if match[2] == "+":
-            return expand(match[3], values) if known else ""
+        is_set = name in values if match[2] in ("-", "+") else bool(known)
+        if match[2] in ("-", ":-"):
+            return known if is_set else expand(match[3], values)
+        if match[2] in ("+", ":+"):
+            return expand(match[3], values) if is_set else ""
         return known
 
     return _VARIABLE.sub(look_up, text)

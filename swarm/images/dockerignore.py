@@ -79,7 +79,7 @@ def to_regex(pattern: str) -> str:
             end = pattern.index("]", at + 1) if "]" in pattern[at + 1 :] else -1
             if end < 0:
                 raise re.error("unterminated set")
-            out += "[" + pattern[at:end].replace("\\", "\\\\") + "]"
+            out += "[" + pattern[at:end].replace("\\", "\\\\").replace("[", "\\[") + "]"
             at = end + 1
         elif char == "\\":
             out += re.escape(pattern[at])

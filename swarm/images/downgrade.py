@@ -17,13 +17,10 @@ from swarm.images.dockerfile import (
     global_arguments,
     parse,
     split_lines,
-    syntax_image,
     unused_stages,
 )
 from swarm.images.variables import Variables
 
-_OFFICIAL_SYNTAX = re.compile(r"(docker\.io/)?docker/dockerfile(-upstream)?([:@].*)?")
-_SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
 # Docker 23 is the first version with here-documents and `COPY --link`.
 NEW_SYNTAX_API_VERSION = (1, 42)
 # A rewritten `COPY <<END` reads from the additional context with this name.
@@ -38,7 +35,7 @@ _API_VERSION_BY_MISREAD = {
     re.compile(r"(COPY|ADD) (--\S+\s+)*--(exclude|parents)"): (1, 42),
     re.compile(r"ADD .*(git@|git://|://(?:(?!://)\S)*\.git[#\s\"])"): (1, 44),
     re.compile(r"(COPY|ADD) (--\S+\s+)*--chmod=(?![\"']?[0-7]+[\"']?\s)"): (1, 48),
-    re.compile(r"ADD (--\S+\s+)*--chown=(?!.*://).*\.(tar(\.\w+)?|t[gbx]z2?)[\s\"]"): (1, 48),
+    re.compile(r"ADD (?=(--\S+\s+)*--chown=)(?!.*://).*\.(tar(\.\w+)?|t[gbx]z2?)[\s\"]"): (1, 48),
 }
 _MOUNT_WITH_VARIABLE = re.compile(r"(--\S+\s+)*--mount=\S*\$")
 # Matches BuildKit's errors for syntax that a later version may know.
@@ -111,20 +108,6 @@ def find_new_syntax(instructions: list[Instruction]) -> Instruction | None:
 def is_unknown_syntax(error: str) -> bool:
     """Return True if a builder's error means that the builder is too old for the Dockerfile."""
     return _UNKNOWN_SYNTAX.search(error) is not None
-
-
-def without_official_syntax(text: str) -> str:
-    """Remove `# syntax=docker/dockerfile`, so that the engine uses its own copy of that parser.
-
-    A blank line after the leading comments keeps the line numbers. It can't go in the directive's
-    place, because parsers ignore any directives that follow a blank line.
-    """
-    if not _OFFICIAL_SYNTAX.fullmatch(syntax_image(text)):
-        return text
-    lines = split_lines(text)
-    del lines[next(at for at, line in enumerate(lines) if _SYNTAX_LINE.match(line.strip()))]
-    lines.insert(next(at for at, line in enumerate(lines) if not line.strip().startswith("#")), "")
-    return "\n".join(lines) + "\n"
 
 
 def _inline_files(instructions: list[Instruction], variables: Variables) -> dict[str, str]:

@@ -155,6 +155,15 @@ async def test_dockerfile_cannot_name_the_nodes_files(node: Builder, tmp_path: P
         await node.run_steps(f"COPY --from=docker-archive:{tmp_path}/base.tar /bin /stolen")
 
 
+async def test_dockerfile_cannot_bring_its_own_parser(node: Builder):
+    for head, arguments in (("# syntax=a.invalid/b", {}), ("", {"BUILDKIT_SYNTAX": "a.invalid/b"})):
+        with pytest.raises(RuntimeRefused, match="may not run in this node's sandbox"):
+            await node.build(f"{head}\nFROM base:1", build_args=arguments)
+    # BuildKit also accepts these forms. The builds would fail if it looked for the image.
+    for head in ("# syntax=a.invalid/b with words", "#!/bin/sh\n# syntax=a.invalid/b"):
+        await node.build(f"{head}\nFROM base:1")
+
+
 async def test_step_cannot_replace_dev_null(node: Builder):
     """The link leads to a setting of the step's own namespace, so a failure harms no machine."""
     cache = "--mount=type=cache,id=d,target"

@@ -37,24 +37,28 @@ class Bases:
     settings: api.BuildSettings
     show: Callable[[str], Awaitable[None]]
 
-    async def provide(self, name: str, wanted_platform: str, *, must_exist: bool = False) -> str:
+    async def provide(self, name: str, wanted_platform: str, *, is_parser: bool = False) -> str:
         """Return the name under which BuildKit finds an image for a platform, or for this node.
 
-        Without `must_exist`, BuildKit may still have to pull it. Raise RuntimeRefused or
-        RuntimeFailed if the image can't be had.
+        A parser is pulled immediately, and never comes from the cluster, whose images any deployer
+        can make. Raise RuntimeRefused or RuntimeFailed if the image isn't available.
         """
         try:
             reference = parse(name)
         except InvalidReference as error:
             if "$" in name:
-                return name  # BuildKit knows more forms of variables than we do.
+                # BuildKit would look for it in a registry, even if the cluster has it.
+                raise RuntimeRefused(
+                    f'The variable in the image name "{name}" can\'t be expanded. Use only FROM '
+                    "with the forms ${A}, ${A:-word} and ${A:+word}."
+                ) from None
             raise RuntimeRefused(f'"{name}" is no stage, context or image: {error}') from None
         wanted = automatic_arguments(platform.machine(), wanted_platform)["TARGETPLATFORM"]
         bases = (base.rpartition("=") for base in self.settings.bases)
         digest = next((digest for base, _, digest in bases if base == name), "")
         is_renewed = self.settings.pull and not reference.digest
         login = self.settings.registry_auths.get(reference.domain, "")
-        if digest and not is_renewed:
+        if digest and not (is_renewed or is_parser):
             await self.fetcher.ensure_image(digest)
             descriptor, layout = self.store.get_descriptor(digest), self.store.layout
             image = await asyncio.to_thread(layout.read_image, descriptor, wanted.split("/")[1])
@@ -63,7 +67,7 @@ class Bases:
             return await self._copy_archive(name, wanted, write_demo_image)
         if self.engine.sandbox_network and can_pull():
             return await self._pull_for_sandbox(name, wanted, login, is_renewed=is_renewed)
-        if is_renewed or (must_exist and not await self.engine.has(name)):
+        if is_renewed or (is_parser and not await self.engine.has(name)):
             await self.engine.pull(name, login, wanted)
         return name
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import platform
+import re
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
@@ -26,6 +27,10 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 # An additional context becomes an image, because Docker's API can't name a second folder.
 _COPY_ALL = "FROM scratch\nCOPY . /\n"
+_PARSER_ARGUMENT = "BUILDKIT_SYNTAX"
+_OFFICIAL_PARSER = re.compile(
+    r"(docker\.io/|(?P<mirror>\S+/))?docker/dockerfile(-upstream)?([:@][\w.:@-]+)?"
+)
 
 
 class _UnknownSyntax(RuntimeRefused):
@@ -81,27 +86,36 @@ class Build:
 
     async def _choose_parser(self) -> api.Image:
         """Build with the engine's own parser if it can, because that needs no download."""
-        api_version = await self._engine.read_api_version()
+        parser = dockerfile.syntax_image(self._text)
+        if _PARSER_ARGUMENT in self._settings.build_args:
+            parser = self._settings.build_args.pop(_PARSER_ARGUMENT)
+        official = _OFFICIAL_PARSER.fullmatch(parser)
+        # A parser can ask anything of BuildKit, and has often found ways out (CVE-2024-23653).
+        is_allowed = not self._engine.sandbox_network or (official and not official["mirror"])
+        if parser and not official:
+            if not is_allowed:
+                raise RuntimeRefused(
+                    f"The parser {parser} may not run in this node's sandbox. Remove `# syntax=`, "
+                    "or build elsewhere and use `swarmctl image load`."
+                )
+            return await self._build_image(parser)
         try:
-            return await self._build_image(await asyncio.to_thread(self._adapt_text, api_version))
+            return await self._build_image("")
         except _UnknownSyntax as unknown:
-            parser = dockerfile.syntax_image(self._text)
-            if not parser:
+            if not (parser and is_allowed):
                 raise
             try:
-                tag = await self._bases.provide(parser, "", must_exist=True)
+                tag = await self._bases.provide(parser, "", is_parser=True)
             except (RuntimeRefused, RuntimeFailed) as error:
                 await self._show(f"WARNING: The parser of `# syntax=` is not available. {error}\n")
                 raise unknown from None
         self._written_name_by_tag[tag] = parser
-        return await self._build_image(downgrade.Downgraded(self._text.replace(parser, tag, 1)))
+        return await self._build_image(tag)
 
-    def _adapt_text(self, api_version: tuple[int, ...]) -> downgrade.Downgraded:
-        """Return the Dockerfile for the engine's own parser, unless it names a foreign one."""
-        dockerfile.parse(self._text)
-        adapted = downgrade.Downgraded(downgrade.without_official_syntax(self._text))
-        has_own_parser = not dockerfile.syntax_image(adapted.text)
-        has_old_parser = has_own_parser and api_version < downgrade.NEW_SYNTAX_API_VERSION
+    def _adapt_text(self, parser: str, api_version: tuple[int, ...]) -> downgrade.Downgraded:
+        """Return the Dockerfile for the image `parser`, or else for the engine's own parser."""
+        adapted = downgrade.Downgraded(dockerfile.with_syntax_image(self._text, parser))
+        has_old_parser = not parser and api_version < downgrade.NEW_SYNTAX_API_VERSION
         if has_old_parser:
             arguments, target = self._settings.build_args, self._settings.target
             adapted = downgrade.downgrade(adapted.text, arguments, self._automatic, target=target)
@@ -112,8 +126,10 @@ class Build:
             raise _UnknownSyntax(f"line {one.line}: {one.keyword} {one.rest:.80}")
         return adapted
 
-    async def _build_image(self, adapted: downgrade.Downgraded) -> api.Image:
+    async def _build_image(self, parser: str) -> api.Image:
         """Give each base a name that only this image has in the engine, and run the build."""
+        api_version = await self._engine.read_api_version()
+        adapted = await asyncio.to_thread(self._adapt_text, parser, api_version)
         settings = copy_with(self._settings)
         settings.contexts.update({downgrade.HEREDOCS: ""} if adapted.files else {})
         uses = await asyncio.to_thread(

@@ -33,6 +33,7 @@ def test_automatic_arguments_are_expanded_in_from(written, image, platform):
     ("text", "images"),
     [
         ("ARG V=3 W='4'\nARG B=a:${V}-$W\nFROM $B", ["a:given-4"]),
+        ("ARG U E=\nFROM a:${U-1}${E-2}${E+3}${U+4}", ["a:13"]),
         ("ARG T=1\nFROM a\nARG T=2\nFROM b:$T\nCOPY --from=0 / /", ["a", "b:1"]),
         ("FROM\ta\nRUN\tx\nFROM\\\n  b\nCOPY --from=0 / /", ["a", "b"]),
         ("FROM a\nRUN echo $((1<<20)) <<<word\nFROM b", ["b"]),

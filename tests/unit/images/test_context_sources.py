@@ -22,6 +22,7 @@ FILES = ["a.py", "b c", "src/a.py", "src/b.txt"]
         ("RUN --mount=target=/src make", FILES),
         ("COPY ./ /", FILES),
         ("COPY $FILE /", FILES),
+        ("COPY a[[.]py /", ["a.py"]),
         ("COPY [a /", FILES),
         ("ONBUILD COPY a.py /", FILES),
     ],

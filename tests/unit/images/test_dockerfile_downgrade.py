@@ -2,8 +2,8 @@
 
 import pytest
 
-from swarm.images.dockerfile import DockerfileError, parse
-from swarm.images.downgrade import downgrade, find_misread, find_new_syntax, without_official_syntax
+from swarm.images.dockerfile import DockerfileError, parse, with_syntax_image
+from swarm.images.downgrade import downgrade, find_misread, find_new_syntax
 from tests.support.heredocs import HEREDOCS, run_heredoc
 
 
@@ -19,7 +19,7 @@ def test_instructions_keep_their_lines_and_other_flags():
         "RUN --mount=type=cache,target=/c <<E\nmake\nE\n"
         'COPY --link --chmod=644 `\n  ["a  b", "/"]\nADD --link=true x /\nRUN ln --link x\n'
     )
-    assert downgrade(without_official_syntax(text), {}).text == (
+    assert downgrade(with_syntax_image(text, ""), {}).text == (
         "# escape=`\n\nFROM a\n"
         "RUN --mount=type=cache,target=/c eval \"$(printf %b 'make\\n')\"\n\n\n"
         'COPY --chmod=644 ["a  b", "/"]\n\nADD x /\nRUN ln --link x\n'
@@ -36,7 +36,7 @@ def test_instructions_keep_their_lines_and_other_flags():
     ],
 )
 def test_other_dockerfiles_are_unchanged(text):
-    assert downgrade(without_official_syntax(text), {}).text == text
+    assert downgrade(text, {}).text == text
 
 
 @pytest.mark.parametrize(
