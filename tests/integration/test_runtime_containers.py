@@ -424,9 +424,9 @@ echo "tmpfs=$(touch /t/x && df -k /t | tail -1 | awk '{print $2}') $(stat -c %a 
 echo "tmpfs_options=$(stat -c %u:%g /u) $(grep -E ' /(t|u) ' /proc/mounts | grep -c noexec)"
 echo "secret=$(cat /run/secrets/key) $(stat -c %a:%u /run/secrets/key)"
 echo "hosts=$(grep -c '10.1.2.3.*extra' /etc/hosts)"
-echo "host-gateway=$(grep -c "^$(ip route | awk '/^default/ {print $3}').*node" /etc/hosts)"
-echo "dns=$(grep nameserver /etc/resolv.conf)"
-echo "search=$(grep search /etc/resolv.conf)"
+echo "host-gateway=$(grep -cw "^$(ip route | awk '/^default/ {print $3}').*node" /etc/hosts)"
+echo "dns=$(grep ^nameserver /etc/resolv.conf)"
+echo "search=$(grep ^search /etc/resolv.conf)"
 echo "options=$(grep -c 'timeout:3' /etc/resolv.conf)"
 echo "capabilities=$(grep CapBnd /proc/self/status | awk '{print $2}')"
 echo "nofile=$(ulimit -Sn):$(ulimit -Hn)"
@@ -581,8 +581,13 @@ async def test_subpath_cannot_leave_its_volume(runtime: Runtime):
 
     await runtime.prepare(sh("late", "ls /v", mounts=part_of(name, "a")))
     await run_script(runtime, "mv /v/a /v/b; ln -s /etc /v/a", mounts=part_of(name))
-    await runtime.start("late")
-    assert await first_line(runtime, "late") == b"mine\n"
+    if isinstance(runtime, DockerRuntime) and runtime._subpaths._engine_has_subpaths():
+        # This engine looks the subpath up again.
+        with pytest.raises((RuntimeRefused, RuntimeFailed), match="escapes the base directory"):
+            await runtime.start("late")
+    else:
+        await runtime.start("late")
+        assert await first_line(runtime, "late") == b"mine\n"
 
 
 async def test_missing_subpath_is_created_only_in_its_volume(runtime: Runtime, tmp_path: Path):
@@ -1051,6 +1056,21 @@ async def test_image_whose_users_never_end_is_refused(runtime: Runtime, tmp_path
     await runtime.images.load(tmp_path / "image.tar")
     with pytest.raises(RuntimeRefused, match="/etc/passwd is not a regular file"):
         await runtime.prepare(make_run("endless", "endless", "endless:1"))
+
+
+@pytest.mark.parametrize("node", ["docker"], indirect=True)
+async def test_volumes_can_be_below_an_absolute_link(runtime: Runtime, tmp_path: Path):
+    busybox = await asyncio.to_thread(Path(shutil.which("busybox") or "").read_bytes)
+    entries = [Entry("busybox", busybox), Entry("var"), Entry("var/run", link="/run")]
+    entries += [Entry("run"), Entry("run/app"), Entry("run/app/dev", b"filled\n")]
+    config = {"Cmd": ["/busybox", "cat", "/file"], "Volumes": {"/var/run/db": {}}}
+    write_archive(tmp_path / "image.tar", "linked:1", entries, config)
+    await runtime.images.load(tmp_path / "image.tar")
+    name = f"parts{next(numbers)}"
+    mounts = [*part_of(name, "dev", "/file"), *part_of(name, target="/var/run/app")]
+    await runtime.prepare(make_run("linked", "linked", "linked:1", mounts=mounts))
+    await runtime.start("linked")
+    assert await first_line(runtime, "linked") == b"filled\n"
 
 
 # This setting belongs to the container's own namespace, so a failing test doesn't harm the machine.

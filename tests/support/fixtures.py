@@ -17,16 +17,30 @@ from swarm.client import Client
 from tests.support.cluster import Cluster, Clusters
 from tests.support.daemons import Daemons
 from tests.support.docker_cli import DockerCli
-from tests.support.engine import run_engine
+from tests.support.engine import INSTALLED, KINDS, run_engine
 from tests.support.leftovers import check_new_logs
 from tests.support.needs import require
 from tests.support.registry import serve_registry
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--engine", choices=KINDS, help="run only Docker's tests, on this engine")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    if config.option.engine:
+        items[:] = filter(_uses_engine, items)
+
+
+def _uses_engine(item: pytest.Function) -> bool:
+    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    return "dockerd" in item.fixturenames or "docker" in parameters
+
+
 @pytest.fixture(scope="session")
-def dockerd() -> Iterator[Path]:
+def dockerd(pytestconfig: pytest.Config) -> Iterator[Path]:
     """Start a private Docker Engine, and yield its socket."""
-    with run_engine() as socket:
+    with run_engine(pytestconfig.option.engine or INSTALLED) as socket:
         yield socket
 
 

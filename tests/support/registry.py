@@ -28,6 +28,8 @@ class Registry(BaseHTTPRequestHandler):
     """
 
     tokens = False
+    # containerd tries plain HTTP only if its TLS handshake is answered with a status line.
+    default_request_version = "HTTP/1.0"
 
     blobs: ClassVar[dict[str, tuple[str, bytes]]] = {}
     tags: ClassVar[dict[str, str]] = {}

@@ -10,6 +10,8 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import pytest
+
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from tests.support.cluster import Clusters
 from tests.support.waiting import until
@@ -66,6 +68,7 @@ def page(address: str, port: int) -> str:
         return ""
 
 
+@pytest.mark.usefixtures("dockerd")
 def test_the_textbook_example_on_docker(clusters: Clusters, tmp_path: Path) -> None:
     cluster, folder = clusters.up(3, 2, "docker"), tmp_path
     for name, text in FILES.items():

@@ -47,10 +47,14 @@ class DockerContents:
                 found = await self._stat_if_possible(real_path)
             check_account_file(name, real_path, found.mode)
 
-    async def check_dev_null(self) -> None:
-        """Raise RuntimeRefused if a volume could lead runc from /dev/null to a kernel's setting."""
-        if (await self._stat_if_possible("/dev/null")).link_target:
-            raise RuntimeRefused("The container's /dev/null must not be a link.", "image")
+    async def check_dev_null(self, path: str = "/dev/null") -> None:
+        """Raise RuntimeRefused if a link could lead runc from /dev/null to a kernel's setting.
+
+        Raise RuntimeFailed if Docker can't tell.
+        """
+        with suppress(PathNotFound):
+            if (await self.stat_path(path)).link_target:
+                raise RuntimeRefused("The container's /dev/null must not be a link.", "image")
 
     async def _stat_if_possible(self, path: str) -> api.PathStat:
         """Return a file's metadata, which is empty if Docker can't tell."""

@@ -29,8 +29,9 @@ MISSING_WORDS = (
     "no matching manifest",
 )
 NO_ROOM_WORDS = "no space left on device"
-# Docker before version 23 takes a zstd layer for a plain tar archive.
-LAYER_WORDS = ("failed to register layer", "layers from manifest don't match")
+# Docker before version 23 takes a zstd layer for a plain tar archive. containerd refuses the
+# zstd layers whose last zeros an old Podman has dropped.
+LAYER_WORDS = ("failed to register layer", "layers from manifest don't match", "wrong diff id")
 INVALID_WORDS = ("invalid reference format",)
 
 

@@ -46,6 +46,7 @@ from swarm.worker.runtime.docker.read_only import list_read_only_submounts
 from swarm.worker.runtime.docker.space import measure_files
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
 from swarm.worker.runtime.docker.subpaths import Subpaths
+from swarm.worker.runtime.docker.volume_helper import VolumeHelper
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
 from swarm.worker.runtime.mounts import container_mounts, volume_names, volume_targets
@@ -92,7 +93,8 @@ class DockerRuntime(port.Runtime):
         self._client: Docker | None = None
         self._networks = DockerNetworks(lambda: self._docker, identity, scratch / "endpoints")
         self._engine_networks = EngineNetworks(lambda: self._docker, identity.cluster_id)
-        self._subpaths = Subpaths(lambda: self._docker, identity)
+        self._helper = VolumeHelper(lambda: self._docker, identity, self._provide_helper_image)
+        self._subpaths = Subpaths(lambda: self._docker, identity, self._helper)
         self._lock_by_volume = WeakValueDictionary[str, asyncio.Lock]()
         self._container_ids: dict[str, str] = {}
         self._started: dict[str, port.Started] = {}
@@ -102,7 +104,7 @@ class DockerRuntime(port.Runtime):
         self._unstarted: dict[str, bool] = {}
         self._checked_images: set[str] = set()
         self._check_lock_by_image = WeakValueDictionary[str, asyncio.Lock]()
-        self._demo = asyncio.Lock()
+        self._loading_builtin = asyncio.Lock()
         self._data_folders: Sequence[Path] = ()
         # Connections opened before a task starts, so that its first client misses no output.
         self._held: dict[str, DockerAttachment] = {}
@@ -195,7 +197,7 @@ class DockerRuntime(port.Runtime):
         files = await finish_in_thread(self._files.write, run.task_id, run.files)
         image = run.container.image
         if is_demo(image):
-            async with self._demo:
+            async with self._loading_builtin:
                 image = await ensure_demo_image(self.images, image, self._scratch)
         try:
             try:
@@ -247,7 +249,7 @@ class DockerRuntime(port.Runtime):
                 raise
         await self._check_image(shown["Id"], self._container_ids[run.task_id])
         if any(mount.type == api.MOUNT_TYPE_VOLUME for mount in mounts):
-            await DockerContents(self._docker, self._container_ids[run.task_id]).check_dev_null()
+            await self._check_dev_null(run)
         return volume_targets(mounts)
 
     async def _build_config(
@@ -262,6 +264,24 @@ class DockerRuntime(port.Runtime):
         if pids_limit := default_pids_limit():
             config["HostConfig"].setdefault("PidsLimit", pids_limit)
         return config
+
+    async def _provide_helper_image(self) -> str:
+        async with self._loading_builtin:
+            return (await ensure_probe_image(self.images, self._scratch)).image
+
+    async def _check_dev_null(self, run: port.TaskRun) -> None:
+        """Refuse a container in which a volume could replace /dev/null with a link."""
+        container_id = self._container_ids[run.task_id]
+        try:
+            await DockerContents(self._docker, container_id).check_dev_null()
+        except port.RuntimeFailed:
+            # Docker 28 can fail to show any file if a mount's target has an absolute link. We then
+            # don't know where the volumes are, so each must be harmless at /dev and at /.
+            shown = await self._docker.containers.container(container_id).show()
+            names = [one["Name"] for one in shown["Mounts"] if one["Type"] == "volume"]
+            volumes = [api.Mount(type=api.MOUNT_TYPE_VOLUME, source=name) for name in names]
+            volumes += [mount for mount in run.container.mounts if mount.volume_subpath]
+            await self._helper.check_dev_null(run.task_id, volumes)
 
     async def _check_image(self, image_id: str, container_id: str) -> None:
         """Refuse an image that would block Docker, which can't even remove its container then."""

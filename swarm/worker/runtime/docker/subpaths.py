@@ -1,4 +1,4 @@
-"""Creates missing subpaths of volumes, and mounts subpaths for engines before Docker 26.
+"""Checks and creates subpaths of volumes, and mounts them for engines before Docker 26.
 
 These engines would mount the whole volume. So we mount the subpath on the node, and give only that
 to the task's container. The container also names the whole volume, so that the engine doesn't prune
@@ -9,39 +9,39 @@ from __future__ import annotations
 
 import asyncio
 import os
+import stat
 import tarfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from aiodocker import Docker, DockerError
+from aiodocker import Docker
 
 from swarm import api
 from swarm.model.messages import copy_with
-from swarm.model.volumes import is_named_volume
-from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.contents import DockerContents
-from swarm.worker.runtime.docker.errors import is_name_conflict
 from swarm.worker.runtime.docker.podman import is_podman
+from swarm.worker.runtime.docker.volume_helper import VolumeHelper
 from swarm.worker.runtime.mounts import read_host_mounts
-from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
-from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, PathNotFound, RuntimeRefused, TaskRun
+from swarm.worker.runtime.oci.volume_mounts import LINK_LEADS_OUT, VolumeMounts, subpath_errors
+from swarm.worker.runtime.port import Identity, PathNotFound, RuntimeRefused, TaskRun
 
 _T = TypeVar("_T")
 _FIRST_API_WITH_SUBPATHS = (1, 45)
 
 
 class Subpaths:
-    def __init__(self, docker: Callable[[], Docker], identity: Identity) -> None:
+    def __init__(
+        self, docker: Callable[[], Docker], identity: Identity, helper: VolumeHelper
+    ) -> None:
         self._docker = docker
-        self._identity = identity
+        self._helper = helper
         self._mounts = VolumeMounts(identity)
 
     async def provide(self, run: TaskRun, image: str) -> list[api.Mount]:
         """Return the task's mounts in a form that the engine knows, or raise RuntimeRefused."""
-        mounts = list(run.container.mounts)
+        mounts = list(map(copy_with, run.container.mounts))
         if not any(mount.volume_subpath for mount in mounts):
             return mounts
         if await is_podman(self._docker()):
@@ -50,8 +50,7 @@ class Subpaths:
                 "or start swarmd with `--runtime oci`.",
                 "mounts",
             )
-        if not self._engine_has_subpaths() or any(map(_creates_subpath, mounts)):
-            await self._create_volumes(run, image)
+        await self._look_up(run.task_id, mounts, image)
         if self._engine_has_subpaths():
             return mounts
         return [
@@ -63,45 +62,26 @@ class Subpaths:
         """Undo `provide` for a task that has no container."""
         if self._mounts.is_user(task_id):
             await self._run_in_thread(self._mounts.release, task_id)
-        await self._remove_helper(task_id)
-
-    async def _remove_helper(self, task_id: str) -> None:
-        try:
-            await self._docker().containers.container(self._helper_name(task_id)).delete(v=True)
-        except DockerError as error:
-            if error.status != 404:
-                raise
+        await self._helper.remove_container(task_id)
 
     def _engine_has_subpaths(self) -> bool:
         version = self._docker().api_version.removeprefix("v")
         return tuple(map(int, version.split("."))) >= _FIRST_API_WITH_SUBPATHS
 
-    def _helper_name(self, task_id: str) -> str:
-        return f"swarm-volumes-{self._identity.cluster_id}-{task_id}"
-
-    async def _create_volumes(self, run: TaskRun, image: str) -> None:
-        """Make the engine create the task's volumes and subpaths, in a temporary container."""
-        volumes = list(map(copy_with, filter(is_named_volume, run.container.mounts)))
-        subpath_by_target: dict[str, str] = {}
-        for number, volume in enumerate(volumes):
-            if volume.volume_subpath:
-                volume.target, volume.read_only = f"/.swarm-volume-{number}", False
-                if volume.bind_create_source:
-                    subpath_by_target[volume.target] = volume.volume_subpath
-                volume.volume_subpath = ""
-        helper = TaskRun(run.task_id, "", api.ContainerSpec(command=["none"], mounts=volumes))
-        config = container_config(helper, self._identity, (), image)
-        config["Labels"] = {CLUSTER_LABEL: ""}  # The runtime must not list it as a task.
-        name = self._helper_name(run.task_id)
-        try:
-            await self._docker().containers.create(config, name=name)
-        except DockerError as error:
-            if not is_name_conflict(error):
-                raise
-        for target, subpath in subpath_by_target.items():
-            with suppress(PathNotFound):  # A link leads nowhere, so mounting the subpath fails.
-                await _create_subpath(DockerContents(self._docker(), name), Path(target), subpath)
-        await self._remove_helper(run.task_id)
+    async def _look_up(self, task_id: str, mounts: list[api.Mount], image: str) -> None:
+        """Check or create the subpaths, and set `volume_no_copy` for those that are files."""
+        parts = [mount for mount in mounts if mount.volume_subpath]
+        names = {part.source for part in parts}
+        # A subpath may be among the files that a mount of the whole volume gets from the image.
+        if filled := [m for m in mounts if m.source in names and not m.volume_subpath]:
+            await self._helper.fill_volumes(task_id, filled, image)
+        volumes = [copy_with(part, volume_subpath="") for part in parts]
+        async with self._helper.open_volumes(task_id, volumes) as (contents, paths):
+            for part, path in zip(parts, paths, strict=True):
+                with subpath_errors(part):
+                    found = await _stat_subpath(contents, Path(path), part)
+                # The engine fails if it tries to copy the image's file into a file.
+                part.volume_no_copy |= not stat.S_ISDIR(found.mode)
 
     async def _replace(self, task_id: str, mount: api.Mount) -> api.Mount:
         volume = await self._docker().volumes.get(mount.source)
@@ -136,25 +116,26 @@ class Subpaths:
         return await loop.run_in_executor(self._mounts.threads, function, *arguments)
 
 
-def _creates_subpath(mount: api.Mount) -> bool:
-    return bool(mount.volume_subpath) and mount.bind_create_source
+async def _stat_subpath(helper: DockerContents, volume: Path, mount: api.Mount) -> api.PathStat:
+    """Return a subpath's metadata, and create its missing folders if the mount asks for that.
 
-
-async def _create_subpath(helper: DockerContents, volume: Path, subpath: str) -> None:
-    """Create the missing folders of a subpath, in a container that mounts the whole volume.
-
-    The engine resolves links inside the container, so they can't lead to the node's files.
+    The engine resolves links inside the container, so they can't lead to the node's files. Raise
+    FileNotFoundError if the subpath is missing, and ValueError if it is outside the volume.
     """
-    folder = volume
-    for name in Path(subpath).parts:
-        try:
-            found = await helper.stat_path(str(folder / name))
-        except PathNotFound:
-            found = api.PathStat()
-            await helper.write_files(str(folder), _pack_folder(name))
-        folder = Path(found.link_target or folder / name)
-        if not folder.is_relative_to(volume):
-            return  # Mounting the subpath fails, and gives the reason.
+    path = volume
+    try:
+        for name in Path(mount.volume_subpath).parts:
+            try:
+                path = Path((await helper.stat_path(str(path / name))).link_target or path / name)
+            except PathNotFound:
+                if mount.bind_create_source:
+                    await helper.write_files(str(path), _pack_folder(name))
+                path /= name
+            if not path.is_relative_to(volume):
+                raise ValueError(LINK_LEADS_OUT)
+        return await helper.stat_path(str(path))
+    except PathNotFound:
+        raise FileNotFoundError from None
 
 
 async def _pack_folder(name: str) -> AsyncIterator[bytes]:

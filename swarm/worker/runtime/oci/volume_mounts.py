@@ -38,6 +38,7 @@ from swarm.worker.runtime.port import Identity, RuntimeRefused
 _MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
 # A volume contains this file while it is being filled with the image's files.
 _COPYING = ".swarm-copying"
+LINK_LEADS_OUT = "a link leads out of the volume. Replace it with a relative link."
 # This file is next to the mount point of a subpath, and says how to mount the subpath again.
 _ORIGIN = "origin.json"
 # This file is beside the mount point of a volume that binds a folder, and has its options.
@@ -119,7 +120,7 @@ class VolumeMounts:
         folder = self._folder_for(task_id, volume.target, volume.volume_subpath)
         target = folder / "data"
         # Tasks that share a subpath must not fill it at the same time.
-        with self._lock_of(self._folder_for(volume.source)), _subpath_errors(volume):
+        with self._lock_of(self._folder_for(volume.source)), subpath_errors(volume):
             self._add_user(folder, task_id)
             if target not in read_host_mounts():
                 subpath, create = volume.volume_subpath, volume.bind_create_source
@@ -192,7 +193,8 @@ class VolumeMounts:
 
 
 @contextmanager
-def _subpath_errors(volume: api.Mount) -> Generator[None]:
+def subpath_errors(volume: api.Mount) -> Generator[None]:
+    """Turn the errors of looking up or mounting a subpath into RuntimeRefused."""
     what = f"the subpath {volume.volume_subpath} of volume {volume.source}"
     try:
         yield
@@ -215,7 +217,7 @@ def _bind_subpath(root: Path, subpath: str, target: Path, *, create: bool = Fals
     root = root.resolve(strict=True)
     source = Path(os.path.realpath(root / subpath))
     if not source.is_relative_to(root):
-        raise ValueError("a link leads out of the volume. Replace it with a relative link.")
+        raise ValueError(LINK_LEADS_OUT)
     inside = source.relative_to(root)
     # A container may have changed the path since the check, so use only what we have opened.
     for folder in reversed((inside, *inside.parents)) if create else ():
