@@ -1,15 +1,14 @@
-"""Compares the containers of the runtime `oci` with those of a real Docker.
+"""The runtime `oci` confines containers as Docker does.
 
-Each difference must be in the table "Isolation" of docs/reference/differences.md.
+tests/extended/docker/test_like_docker.py compares all settings with those of a current Docker.
 """
 
 from __future__ import annotations
 
-import json
-import re
 import secrets
 import subprocess
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -25,12 +24,11 @@ from tests.support.task_runs import make_run
 
 pytestmark = needs(*DOCKER, "python3-venv", "mount")
 
-DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "differences.md"
 CONTAINER_ID = "0123456789abcdef" * 4
 
 # The probe prints one fact on each line. It runs with the machine's Python.
 PROBE = r"""
-import ctypes, errno, glob, os, socket, stat
+import contextlib, ctypes, errno, glob, os, socket, stat
 libc = ctypes.CDLL(None, use_errno=True)
 def attempt(name, work):
     try:
@@ -58,6 +56,17 @@ attempt("sysctl", lambda: open("/proc/sys/kernel/domainname", "w"))
 attempt("/.dockerenv", lambda: os.stat("/.dockerenv"))
 for path in glob.glob("/dev/*"):
     print("probe", path, stat.filemode(os.lstat(path).st_mode))
+for line in open("/etc/hosts"):
+    print("hosts", *line.split())
+for line in open("/proc/1/limits"):
+    print("limit", "-".join(line[4:26].split()), *line[26:].split())
+for name, value in os.environ.items():
+    print("env", name, value)
+for line in open("/proc/self/mountinfo"):
+    print("mounted", *line.split()[4:6])
+for path in glob.glob("/proc/sys/net/ipv[46]/*") + glob.glob("/proc/sys/net/ipv[46]/conf/*/*"):
+    with contextlib.suppress(OSError):
+        print("sysctl", path[10:].replace("/", "."), *open(path).read().split())
 for line in open("/proc/self/status"):
     if line.startswith(("Cap", "Uid", "Gid", "Groups", "NoNewPrivs", "Seccomp:", "Umask")):
         print("probe", *line.split())
@@ -73,6 +82,12 @@ PYTHON_MOUNTS = [
 
 @pytest.fixture
 async def runtimes(dockerd: Path, tmp_path: Path) -> AsyncIterator[dict[str, Runtime]]:
+    async with open_runtimes(dockerd, tmp_path) as opened:
+        yield opened
+
+
+@asynccontextmanager
+async def open_runtimes(dockerd: Path, tmp_path: Path) -> AsyncGenerator[dict[str, Runtime]]:
     identity = Identity(secrets.token_hex(8), "n1")
     made: dict[str, Runtime] = {
         "oci": OciRuntime(identity, tmp_path / "oci"),
@@ -101,86 +116,22 @@ async def execute(runtime: Runtime, task_id: str, *command: str) -> str:
     return output.decode()
 
 
-def read_dockers_config(pid: int) -> dict[str, Any]:
-    """Return a container's config.json from the folder in which containerd's shim runs."""
-    (shim,) = re.findall(r"PPid:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
-    return json.loads(Path(f"/proc/{shim}/cwd/config.json").read_text())
+async def probe(runtime: Runtime, task_id: str) -> set[str]:
+    """Return what a process can see and do in a container that has `PYTHON_MOUNTS`."""
+    output = await execute(runtime, task_id, "/usr/bin/python3", "-I", "-c", PROBE)
+    assert "Traceback" not in output, output
+    return set(output.splitlines())
 
 
-def list_facts(config: dict[str, Any]) -> Iterator[str]:
-    """Yield each setting of a config.json as its kind, its name and its values."""
-    process, linux = config["process"], config["linux"]
-    for kind in ("maskedPaths", "readonlyPaths"):
-        for path in linux[kind]:
-            yield f"{kind} {re.sub(r'.*/(?=thermal_throttle)', '', path)}"
-    for mount in config["mounts"]:
-        yield f"mount {mount['destination']} {mount['type']}"
-        for option in set(mount["options"]) - {"rw"}:
-            yield f"option {option.replace('67108864', '65536k')} {mount['destination']}"
-    for kind, names in process["capabilities"].items():
-        yield from (f"capability {kind} {name}" for name in names or ())
-    yield from (f"namespace {namespace['type']}" for namespace in linux["namespaces"])
-    yield from (f"device {device['path']}" for device in linux.get("devices") or ())
-    yield from (f"sysctl {name} {value}" for name, value in linux.get("sysctl", {}).items())
-    yield from (f"rlimit {limit['type']}" for limit in process.get("rlimits") or ())
-    yield f"user {process['user']['uid']}:{process['user']['gid']}"
-    yield from (f"group {gid}" for gid in process["user"].get("additionalGids") or ())
-    for key in ("oomScoreAdj", "noNewPrivileges", "apparmorProfile"):
-        yield from [f"process {process[key]} {key}"] if process.get(key) else []
-    yield f"propagation {linux.get('rootfsPropagation') or 'default'}"
-    yield f"pids {linux['resources'].get('pids', {}).get('limit')}"
-    for rule in linux["resources"]["devices"]:
-        # runc adds the rules for the standard character devices by itself.
-        if rule.get("type") != "c":
-            yield f"device-rule {rule['allow']} {rule.get('type')} {rule['access']}"
-    yield from list_seccomp_facts(linux["seccomp"])
-
-
-def list_seccomp_facts(profile: dict[str, Any]) -> Iterator[str]:
-    yield f"seccomp {profile['defaultAction']} {profile.get('defaultErrnoRet', 1)}"
-    yield from (f"seccomp {name}" for name in profile["architectures"])
-    for rule in profile["syscalls"]:
-        checks = [(each["index"], each["op"], each["value"]) for each in rule.get("args", ())]
-        yield from (f"call {name} {rule['action']} {checks}" for name in rule["names"])
-
-
-def is_documented(fact: str) -> bool:
-    """Return True if the table has the fact's name in backticks. `*` stands for any text."""
-    table = DIFFERENCES.read_text().partition("## Isolation")[2].partition("\n## ")[0]
-    name = fact.split()[1]
-    patterns = re.findall(r"`([^`]+)`", table)
-    return any(re.fullmatch(re.escape(each).replace(r"\*", ".*"), name) for each in patterns)
-
-
-@pytest.mark.parametrize(
-    "fields",
-    [{}, {"user": "1000:1001", "groups": ["7"]}, {"capability_add": ["SYS_ADMIN", "SYS_PTRACE"]}],
-    ids=["root", "user", "admin"],
-)
-async def test_each_difference_from_docker_is_documented(
-    runtimes: dict[str, Runtime], tmp_path: Path, fields: dict[str, Any]
-):
-    facts: dict[str, set[str]] = {}
-    for name, runtime in runtimes.items():
-        pid = await start(runtime, "t", mounts=PYTHON_MOUNTS, **fields)
-        own = tmp_path / "oci" / "tasks" / "t" / "config.json"
-        config = json.loads(own.read_text()) if name == "oci" else read_dockers_config(pid)
-        probed = await execute(runtime, "t", "/usr/bin/python3", "-I", "-c", PROBE)
-        facts[name] = {*list_facts(config), *probed.splitlines()}
-    # An old Docker allows these, so the comparison wouldn't notice if we did too.
+@pytest.mark.parametrize("added", [[], ["SYS_ADMIN", "SYS_PTRACE"]], ids=["root", "admin"])
+async def test_dangerous_calls_are_refused(runtimes: dict[str, Runtime], added: list[str]):
+    await start(runtimes["oci"], "t", mounts=PYTHON_MOUNTS, capability_add=added)
     assert {
         "probe io_uring_setup EPERM",
         "probe AF_VSOCK EPERM",
         "probe AF_ALG EPERM",
         "probe newer-call ENOSYS",
-    } <= facts["oci"]
-    undocumented = [
-        f"only {name}: {fact}"
-        for name, other in (("oci", "docker"), ("docker", "oci"))
-        for fact in sorted(facts[name] - facts[other])
-        if not is_documented(fact)
-    ]
-    assert not undocumented, "\n".join(undocumented)
+    } <= await probe(runtimes["oci"], "t")
 
 
 async def test_container_finds_its_id_among_its_mounts(runtimes: dict[str, Runtime]):

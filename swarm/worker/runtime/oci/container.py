@@ -195,13 +195,13 @@ def _process_config(
 
 def user_config(user: ContainerUser, capabilities: list[str]) -> dict[str, Any]:
     """Return the user and capability fields of an OCI process configuration."""
-    # As in Docker 20.10 and later, a non-root process starts without effective capabilities.
-    held = capabilities if user.uid == 0 else []
     return {
         # List the primary group as a supplementary group too. Otherwise a setgid program could drop
         # it and bypass restrictions on that group (CVE-2022-36109).
         "user": {"uid": user.uid, "gid": user.gid, "additionalGids": [user.gid, *user.groups]},
-        "capabilities": {"bounding": capabilities, "effective": held, "permitted": held},
+        # None is inheritable or ambient, so a user other than root keeps only the capabilities that
+        # the program's file has. As in Docker 28, this also works with no-new-privileges.
+        "capabilities": dict.fromkeys(("bounding", "effective", "permitted"), capabilities),
     }
 
 

@@ -80,9 +80,8 @@ def test_capabilities_of_root_and_of_others():
     held = config(run())["process"]["capabilities"]
     assert len(held["bounding"]) == 14
     assert held["effective"] == held["permitted"] == held["bounding"]
-    assert "inheritable" not in held
-    other = config(run(), NOBODY)["process"]["capabilities"]
-    assert (len(other["bounding"]), other["effective"], other["permitted"]) == (14, [], [])
+    assert not {"inheritable", "ambient"} & held.keys()
+    assert config(run(), NOBODY)["process"]["capabilities"] == held
 
 
 def test_primary_group_is_among_the_additional_groups():
