@@ -19,15 +19,13 @@ class DetachKeys:
 
     def feed(self, typed: bytes) -> tuple[bytes, bool]:
         """Return the bytes to forward to the container, and whether the user detached."""
-        passed = bytearray()
-        for number in typed:
-            self._matched += bytes((number,))
-            if self._keys and self._matched == self._keys:
-                return bytes(passed), True
-            while self._matched and not self._keys.startswith(self._matched):
-                passed.append(self._matched[0])
-                self._matched = self._matched[1:]
-        return bytes(passed), False
+        if not self._keys:
+            return typed, False
+        passed, found, _ = (self._matched + typed).partition(self._keys)
+        self._matched = b"" if found else self._keys
+        while not passed.endswith(self._matched):
+            self._matched = self._matched[:-1]
+        return passed.removesuffix(self._matched), bool(found)
 
 
 def _parse_key(name: str, text: str) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import queue
 import select
 import sys
 import threading
@@ -20,12 +19,10 @@ from swarm.cli.framework.flags import Value, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output import terminal
 from swarm.client import Client, SwarmError
+from swarm.client.attach_input import STDIN_READ_BYTES, InputQueue
 from swarm.client.operations.container_lookup import find_container
 from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
 
-_READ_BYTES = 32 * 1024
-# Reading from stdin pauses when this many input frames are waiting to be sent.
-_WAITING_MAX = 4
 # Agents report an error with this prefix when a task's process exits with a non-zero code.
 _NONZERO_EXIT = "task: non-zero exit"
 
@@ -127,7 +124,7 @@ class Attachment:
         self._stdin = stdin
         self._keys = keys
         self._disconnect_hint = disconnect_hint
-        self._input: queue.Queue[api.AttachInput | None] = queue.Queue(_WAITING_MAX)
+        self._input = InputQueue()
         self._tty = False
         self._attached = False
         self._detached = False
@@ -157,8 +154,7 @@ class Attachment:
 
     def _input_frames(self) -> Iterator[api.AttachInput]:
         yield api.AttachInput(start=self._start)
-        while (message := self._input.get()) is not None:
-            yield message
+        yield from self._input.iter_messages()
 
     def _start_input(self, attached: api.Attached, afterwards: ExitStack) -> None:
         self._attached = True
@@ -179,7 +175,7 @@ class Attachment:
         while watched:
             ready, _, _ = select.select(watched, [], [])
             if resized in ready:
-                if not os.read(resized, _READ_BYTES):
+                if not os.read(resized, STDIN_READ_BYTES):
                     return
                 self._send_size()
             if typing in ready and not self._forward_stdin(typing):
@@ -188,7 +184,7 @@ class Attachment:
     def _forward_stdin(self, typing: int) -> bool:
         """Forward one chunk of stdin. Return False at end of input or if the user detached."""
         try:
-            data = os.read(typing, _READ_BYTES)
+            data = os.read(typing, STDIN_READ_BYTES)
         except OSError:
             data = b""
         if not data:
@@ -197,7 +193,7 @@ class Attachment:
         if self._tty and self._keys is not None:
             data, self._detached = self._keys.feed(data)
         if data:
-            self._input.put(api.AttachInput(stdin=data))
+            self._input.put(data)
         if self._detached:
             self._input.put(None)
         return not self._detached

@@ -15,6 +15,12 @@ def test_only_detach_keys_are_filtered_from_input() -> None:
     assert keys.feed(b"\x11rest") == (b"", True)
 
 
+def test_keys_are_found_after_a_false_start() -> None:
+    keys = DetachKeys("a,a,b")
+    assert keys.feed(b"xaaa") == (b"xa", False)
+    assert keys.feed(b"ab") == (b"a", True)
+
+
 def test_other_keys_and_none() -> None:
     assert DetachKeys("a,ctrl-a").feed(b"xa\x01") == (b"x", True)
     assert DetachKeys("ctrl-@").feed(b"\0") == (b"", True)

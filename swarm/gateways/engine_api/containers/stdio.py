@@ -11,13 +11,11 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.client import Client, SwarmError
+from swarm.client.attach_input import STDIN_READ_BYTES, InputQueue
 from swarm.gateways.engine_api import protocol
 from swarm.host.sockets.listener import is_closed
 from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
 
-_READ_BYTES = 32 * 1024
-# Reading from the client pauses once this many input frames are waiting to be sent.
-_QUEUED_FRAMES_MAX = 4
 _DISCONNECT_POLL_S = 1.0
 # How long to wait for the client to disconnect after the process exits.
 _CLOSE_TIMEOUT_S = 5.0
@@ -62,7 +60,7 @@ class Relay:
 
     def __init__(self) -> None:
         self._size = api.TerminalSize()
-        self._input: queue.Queue[api.AttachInput | None] = queue.Queue(_QUEUED_FRAMES_MAX)
+        self._input = InputQueue()
         self._is_attached = threading.Event()
         self._client_left = False
 
@@ -101,7 +99,7 @@ class Relay:
         finally:
             _close_gracefully(connection)
             typing.join()
-            self._input = queue.Queue()
+            self._input = InputQueue()
 
     def exchange(self, client: Client, start: api.AttachStart, write: Write) -> api.AttachExit:
         """Attach to a process, pass its output to `write`, and return how the process ended."""
@@ -126,9 +124,7 @@ class Relay:
         yield api.AttachInput(start=start)
         self._is_attached.wait()
         yield api.AttachInput(size=self._size)
-        typed = self._input
-        while (message := typed.get()) is not None:
-            yield message
+        yield from self._input.iter_messages()
 
     def _forward_stdin(self, client: Client, connection: socket.socket, streams: Streams) -> None:
         """Forward the client's stdin to the process.
@@ -136,10 +132,10 @@ class Relay:
         After EOF, wait for the client to disconnect, because it may still be reading output.
         """
         with suppress(OSError):
-            while typed := connection.recv(_READ_BYTES):
+            while typed := connection.recv(STDIN_READ_BYTES):
                 data, has_detached = streams.keys.feed(typed) if streams.stdin else (b"", False)
                 if data:
-                    self._queue_input(api.AttachInput(stdin=data), connection)
+                    self._queue_input(data, connection)
                 if has_detached:
                     connection.shutdown(socket.SHUT_RDWR)
             if streams.stdin:
@@ -149,7 +145,7 @@ class Relay:
         self._client_left = True
         client.close()
 
-    def _queue_input(self, message: api.AttachInput, connection: socket.socket) -> None:
+    def _queue_input(self, message: bytes | api.AttachInput, connection: socket.socket) -> None:
         """Queue input, blocking if the queue is full. Raise OSError if the client disconnects."""
         while True:
             try:
