@@ -11,17 +11,14 @@ import os
 import posixpath
 import stat
 import tarfile
-import tempfile
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.client.archives import Members, send_archive, walk_tree
 from swarm.client.client import Client
 from swarm.client.errors import NotFoundError, SwarmError
-
-_CHUNK_BYTES = 256 << 10
 
 
 def copy_to_task(
@@ -46,11 +43,9 @@ def copy_to_task(
     try:
         target_mode = existing.mode if existing is not None else None
         folder, name = _choose_place(source, os.lstat(local).st_mode, target, target_mode)
-        with tempfile.TemporaryFile() as packed:
-            with tarfile.open(fileobj=packed, mode="w") as archive:
-                archive.add(local, name, filter=None if keep_owner else _give_to_root)
-            packed.seek(0)
-            client.tasks.write_files(task_id, folder, iter(partial(packed.read, _CHUNK_BYTES), b""))
+        send_archive(client, task_id, folder, _describe_tree(local, name, keep_owner=keep_owner))
+    except EOFError:
+        raise SwarmError(f"cannot copy {source}: a file has shrunk during the copy") from None
     except OSError as error:
         raise SwarmError(f"cannot copy {error.filename or source}: {error.strerror}") from None
 
@@ -115,10 +110,16 @@ def _choose_place(
     return folder or ".", name
 
 
-def _give_to_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.uid = member.gid = 0
-    member.uname = member.gname = ""
-    return member
+def _describe_tree(source: str, name: str, *, keep_owner: bool) -> Members:
+    # "link/" and "link/." name the linked folder, but Path drops these endings.
+    top = Path(source).resolve() if source.endswith(("/", "/.")) else Path(source)
+    # Nothing is written to this archive. It builds the headers, and recognizes hard links.
+    with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
+        for path in walk_tree(top):
+            member = describer.gettarinfo(path, str(name / path.relative_to(top)))
+            if member and not keep_owner:
+                member.uid = member.gid = 0
+            yield member, path
 
 
 def _relocate(

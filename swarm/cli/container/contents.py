@@ -18,7 +18,7 @@ from swarm.client import Client, NotFoundError
 from swarm.client.copying import copy_from_task, copy_to_task
 from swarm.client.operations.container_lookup import find_container
 
-_CHUNK_BYTES = 256 << 10
+_CHUNK_BYTES = 1 << 20
 
 
 @docker_command(

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import os
 import tarfile
 from collections.abc import Iterable
 from contextlib import suppress
@@ -13,6 +14,7 @@ import pytest
 
 from swarm import api
 from swarm.client import NotFoundError, SwarmError
+from swarm.client.archives import send_archive
 from swarm.client.copying import copy_from_task, copy_to_task
 from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.port import PathNotFound
@@ -91,9 +93,29 @@ def test_impossible_copy_is_refused(copy, top, source, target, said) -> None:
         copy(CLIENT, "task", f"{top}/{source}", f"{top}/{target}")
 
 
-def test_hard_links_are_copied_out_as_links(top) -> None:
+def test_link_with_a_dot_stands_for_the_folders_content(top) -> None:
+    (top / "current").symlink_to("from")
+    copy_to_task(CLIENT, "task", f"{top}/current/.", f"{top}/to", keep_owner=True)
+    assert (top / "to/file").read_text() == "content"
+
+
+def test_unreadable_file_damages_no_file_of_the_task(top) -> None:
+    (top / "from/file").write_bytes(bytes(1_500_000))
+    (top / "to/old").write_text("old")
+    large, missing = entry("large"), entry("old")
+    for member in (large, missing):
+        member.size, member.uid, member.gid = 1_500_000, os.getuid(), os.getgid()
+    members = [(large, top / "from/file"), (missing, top / "missing")]
+    with pytest.raises(FileNotFoundError):
+        send_archive(CLIENT, "task", f"{top}/to", members)
+    assert (top / "to/large").stat().st_size == large.size
+    assert (top / "to/old").read_text() == "old"
+
+
+@both_ways
+def test_hard_links_are_copied_as_links(copy, top) -> None:
     (top / "from/twin").hardlink_to(top / "from/file")
-    copy_from_task(CLIENT, "task", f"{top}/from", f"{top}/to")
+    copy(CLIENT, "task", f"{top}/from", f"{top}/to", keep_owner=True)
     assert (top / "to/from/twin").samefile(top / "to/from/file")
 
 

@@ -22,7 +22,7 @@ from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_to_header
 from swarm.model.tasks import is_desired_running
 
-_CHUNK_BYTES = 256 << 10
+_CHUNK_BYTES = 1 << 20
 # This limit is very high because archives are streamed to the container and never stored here.
 _ARCHIVE_BYTES_MAX = 1 << 40
 # Wait this long for a node to fetch the image of a container that was just created.

@@ -15,10 +15,8 @@ from swarm import api
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_from_header
 from swarm.worker.runtime.account_files import ACCOUNT_FILES, check_account_file
 from swarm.worker.runtime.docker.errors import engine_errors, raise_for_status
-from swarm.worker.runtime.monitored.contents import read_process_list
+from swarm.worker.runtime.monitored.contents import read_full_chunks, read_process_list
 from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
-
-_CHUNK_BYTES = 256 << 10
 
 
 @dataclass(frozen=True)
@@ -35,7 +33,7 @@ class DockerContents:
             yield api.ReadFilesResponse(
                 stat=path_stat_from_header(response.headers[PATH_STAT_HEADER])
             )
-            async for data in response.content.iter_chunked(_CHUNK_BYTES):
+            async for data in read_full_chunks(response.content.readexactly):
                 yield api.ReadFilesResponse(data=data)
 
     async def check_account_files(self) -> None:
@@ -100,7 +98,7 @@ class DockerContents:
             request_engine(self.docker, "GET", path, {}) as response,
         ):
             await raise_for_status(response)
-            async for data in response.content.iter_chunked(_CHUNK_BYTES):
+            async for data in read_full_chunks(response.content.readexactly):
                 yield data
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
@@ -142,4 +140,8 @@ def request_engine(
     """Send a request without a timeout to an endpoint that aiodocker doesn't wrap."""
     url = f"{docker.docker_host}/{docker.api_version}/{path}"
     forever = aiohttp.ClientTimeout()
-    return docker.session.request(method, url, params=query, data=body, timeout=forever)
+    # Docker would compress an archive, which takes ten times as long as sending it.
+    headers = {"Accept-Encoding": "identity"}
+    return docker.session.request(
+        method, url, params=query, data=body, headers=headers, timeout=forever
+    )

@@ -15,7 +15,7 @@ from swarm.model.limits import PROCESS_LIST_BYTES_MAX
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
 
-_CHUNK_BYTES = 256 << 10
+_CHUNK_BYTES = 1 << 20
 
 
 @dataclass(frozen=True)
@@ -37,7 +37,7 @@ class LocalContents:
             assert process.stdout is not None
             if line := await process.stdout.readline():
                 yield api.ReadFilesResponse(stat=api.PathStat(**json.loads(line)))
-            while data := await process.stdout.read(_CHUNK_BYTES):
+            async for data in read_full_chunks(process.stdout.readexactly):
                 yield api.ReadFilesResponse(data=data)
 
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
@@ -65,7 +65,7 @@ class LocalContents:
             raise RuntimeRefused("This task is a plain process, so it has no files of its own.")
         async with self._run_copier(action, "/") as process:
             assert process.stdout is not None
-            while data := await process.stdout.read(_CHUNK_BYTES):
+            async for data in read_full_chunks(process.stdout.readexactly):
                 yield data
 
     @asynccontextmanager
@@ -110,6 +110,16 @@ class LocalContents:
             reason = error.decode(errors="replace").partition("\n")[0]
             raise RuntimeRefused(f"ps: {reason or 'no process matches these arguments'}")
         return await asyncio.to_thread(select_processes, table.decode(errors="replace"), pids)
+
+
+async def read_full_chunks(read_exactly: Callable[[int], Awaitable[bytes]]) -> AsyncIterator[bytes]:
+    """Yield a stream in large chunks, because a gRPC message costs far more than its bytes."""
+    try:
+        while True:
+            yield await read_exactly(_CHUNK_BYTES)
+    except asyncio.IncompleteReadError as end:
+        if end.partial:
+            yield end.partial
 
 
 async def read_process_list(read: Callable[[int], Awaitable[bytes]]) -> bytes:

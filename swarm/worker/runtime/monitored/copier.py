@@ -46,6 +46,8 @@ _CHANGED, _ADDED, _DELETED = 0, 1, 2
 _KERNEL_FOLDERS = ("/dev", "/proc", "/sys")
 # This attribute holds a program's capabilities. Docker keeps no other attribute in a layer.
 _CAPABILITY = "security.capability"
+# A pipe holds this much. tarfile's smaller buffers would wake up the agent more often.
+_BUFFERS: dict[str, Any] = {"bufsize": 64 << 10, "copybufsize": 64 << 10}
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -174,7 +176,7 @@ def _pack(path: str, *, stat_only: bool) -> None:
     }
     sys.stdout.buffer.write(json.dumps(described).encode() + b"\n")
     if not stat_only:
-        with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
+        with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", **_BUFFERS) as archive:
             archive.add(path, name)
 
 
@@ -254,7 +256,7 @@ def _has_changed(old: _ImageFile | None, new: os.stat_result, *, has_mount_point
 
 
 def _pack_changes(changes: Iterable[tuple[str, int]]) -> None:
-    with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
+    with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", **_BUFFERS) as archive:
         for path, kind in changes:
             if kind == _DELETED:
                 folder, _, name = path.rpartition("/")
@@ -291,7 +293,9 @@ class _PaddedFile(NamedTuple):
 
 def _unpack(folder: str) -> None:
     os.chdir(folder)
-    with BoundedTarFile.open(fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1) as archive:
+    with BoundedTarFile.open(
+        fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1, **_BUFFERS
+    ) as archive:
         archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.
         archive.extractall(members=map(_make_way, archive), numeric_owner=True)  # noqa: S202
 
