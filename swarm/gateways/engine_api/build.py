@@ -49,10 +49,7 @@ _UNSET = ("", "0", "null", "[]", "default", "False", "false")
 
 def _build(request: Request) -> Stream:
     if request.query.get("version") == "2":
-        raise UnsupportedError(
-            "This socket can't serve BuildKit clients. Set DOCKER_BUILDKIT=0 and try again. "
-            "The cluster still builds Dockerfiles that need BuildKit."
-        )
+        _refuse_buildkit(request)
     if request.query.get("remote"):
         raise UnsupportedError("Building from a URL is not supported. Download the context first.")
     for name in _REFUSED_OPTIONS:
@@ -72,6 +69,14 @@ def _build(request: Request) -> Stream:
                 yield json_line(message)
 
     return Stream(client, "application/json", lines())
+
+
+def _refuse_buildkit(_request: Request) -> None:
+    raise UnsupportedError(
+        "This socket can't serve buildx or other BuildKit clients. Set DOCKER_BUILDKIT=0 and run "
+        "`docker build` or `docker compose build`, or use `swarmctl build`. "
+        "The cluster still builds Dockerfiles that need BuildKit."
+    )
 
 
 def _parse_settings(request: Request) -> api.BuildSettings:
@@ -186,4 +191,7 @@ def _prune_cache(request: Request) -> Json:
 ROUTES = (
     Route("POST", "/build", _build, upload_bytes_max=BUILD_CONTEXT_BYTES_MAX),
     Route("POST", "/build/prune", _prune_cache),
+    # If an engine has no BuildKit, buildx looks for this container, and then creates it. A build in
+    # it would succeed without giving its image to the cluster.
+    Route("GET", "/containers/buildx_buildkit_{builder}/json", _refuse_buildkit),
 )

@@ -40,9 +40,10 @@ from swarm.model.docker.access import Access
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
 
+# The first matching route wins, and `build` has one for the containers of buildx.
 _NOUNS = (
-    system, cluster, nodes, services, tasks, containers, disk_usage, volumes, secrets_configs,
-    networks, images, registries, build, logs,
+    build, system, cluster, nodes, services, tasks, containers, disk_usage, volumes,
+    secrets_configs, networks, images, registries, logs,
 )  # fmt: skip
 ROUTES = tuple(route for noun in _NOUNS for route in noun.ROUTES)
 # A worker answers these routes for its own containers, networks and volumes (decision 34).
