@@ -7,10 +7,12 @@ import asyncio
 import secrets
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from copy import copy
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import attrgetter
 
 import grpc.aio
 
@@ -125,11 +127,13 @@ class Backlog:
     """Records how far the past lines of `tasks` were read, so that following starts after them."""
 
     tasks: Sequence[api.Task]
+    will_follow: bool = True
     positions: LogPositions = field(default_factory=LogPositions)
     answered_node_ids: set[str] = field(default_factory=set[str])
 
     def record_batch(self, batch: api.LogBatch) -> None:
-        self.positions.ingest_lines(batch.lines)
+        if self.will_follow:
+            self.positions.ingest_lines(batch.lines)
         if batch.done and batch.node_id:
             self.answered_node_ids.add(batch.node_id)
 
@@ -154,12 +158,10 @@ class LogBroker:
             return
         batch.node_id = session.node_id
         fresh: list[api.LogLine] = []
-        for line in batch.lines:
-            line.node_id = session.node_id
-            line.held_since_ns = max(0, line.held_since_ns)
+        for task_id, lines in groupby(batch.lines, attrgetter("task_id")):
             # Drop lines for other nodes' tasks, so that a compromised node can't forge their logs.
-            if positions := part.positions.get(line.task_id):
-                fresh += positions.ingest_lines([line])
+            if positions := part.positions.get(task_id):
+                fresh += positions.ingest_lines(_correct_lines(lines, session.node_id))
         if len(fresh) < len(batch.lines):
             del batch.lines[:]
             batch.lines.extend(fresh)
@@ -351,6 +353,15 @@ class LogBroker:
                 )
             )
         await queue.put(None)
+
+
+def _correct_lines(lines: Iterable[api.LogLine], node_id: str) -> Iterator[api.LogLine]:
+    """Overwrite the values that a node must not choose."""
+    for line in lines:
+        line.node_id = node_id
+        if line.held_since_ns < 0:
+            line.held_since_ns = 0
+        yield line
 
 
 def _is_over(this: _Round, resubscribe_until: float) -> bool:

@@ -32,9 +32,10 @@ class LogPositions:
             task_id, at_ns = line.task_id, line.timestamp_ns
             # A node can send any number as the stream, which must not grow these maps.
             stream = task_id, line.stream == api.LOG_STREAM_STDERR
-            if stream not in self._caught_up and self._is_repeat(stream, at_ns):
-                continue
-            self._caught_up.add(stream)
+            if stream not in self._caught_up:
+                if self._is_repeat(stream, at_ns):
+                    continue
+                self._caught_up.add(stream)
             self._newest_ns_by_stream[stream] = at_ns
             # Resume after a partial line. Otherwise its text would arrive again, as the start of
             # the completed line.

@@ -1,18 +1,20 @@
 """The agent's side of `attach` and `exec`, which relays a task's stdio over a gRPC call.
 
-Nothing is buffered, so a slow reader on one side slows down the writer on the other.
+Little is buffered, so a slow reader on one side slows down the writer on the other.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from itertools import groupby
 
 import grpc.aio
 
 from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
+from swarm.worker.output_buffer import OutputBuffer
 from swarm.worker.runtime import port
 
 Call = grpc.aio.StreamStreamCall[api.AttachOutput, api.AttachInput]
@@ -175,14 +177,20 @@ async def _send_output(
     end: Callable[[], Awaitable[api.AttachExit]],
     error_text: ErrorText,
 ) -> None:
+    buffer = OutputBuffer()
+    reading = asyncio.create_task(buffer.read_from(output))
     try:
-        async for piece in output:
-            await call.write(_output_message(piece))
+        while pieces := await buffer.next_batch():
+            for message in _output_messages(pieces):
+                await call.write(message)
+        await reading
         exit_ = await end()
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
         return  # The manager or the client disconnected. The task keeps running.
     except Exception as error:
         exit_ = api.AttachExit(message=error_text(error))
+    finally:
+        await cancel_and_wait(reading)
     await _send_exit(call, exit_)
 
 
@@ -231,7 +239,7 @@ async def _send_exit(call: Call, end: api.AttachExit) -> None:
             pass
 
 
-def _output_message(piece: port.LogLine) -> api.AttachOutput:
-    if piece.stream == "stderr":
-        return api.AttachOutput(stderr=piece.data)
-    return api.AttachOutput(stdout=piece.data)
+def _output_messages(pieces: list[port.LogLine]) -> Iterator[api.AttachOutput]:
+    for stream, run in groupby(pieces, lambda piece: piece.stream):
+        data = b"".join(piece.data for piece in run)
+        yield api.AttachOutput(stderr=data) if stream == "stderr" else api.AttachOutput(stdout=data)

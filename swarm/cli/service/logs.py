@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
 from itertools import groupby
-from typing import Any, TextIO
+from typing import Any
 
 import click
 
@@ -127,27 +127,29 @@ class LogWriter:
 
     def write(self, lines: Iterable[api.LogLine]) -> None:
         for stream, run in groupby(lines, lambda line: line.stream):
-            output = _output_for(stream)
+            parts: list[bytes] = []
             for line in run:
                 begun = self._unfinished
-                if begun is None or (begun.task_id, begun.stream) != (line.task_id, line.stream):
+                if begun is None or (begun.task_id, begun.stream) != (line.task_id, stream):
                     if begun is not None and not (self._raw and begun.task_id == line.task_id):
-                        _output_for(begun.stream).buffer.write(b"\n")
-                        _output_for(begun.stream).flush()
-                    output.buffer.write(self._prefix(line))
-                output.buffer.write(line.data if line.partial else line.data + b"\n")
+                        # The parts are empty, or belong to the unfinished line's stream.
+                        _write_to(begun.stream, b"".join(parts) + b"\n")
+                        parts.clear()
+                    parts.append(self._prefix(line))
                 self._unfinished = line if line.partial else None
-            output.flush()
+                parts.append(line.data if self._unfinished else line.data + b"\n")
+            _write_to(stream, b"".join(parts))
 
     def close(self) -> None:
         """Add a final newline if one is missing, except in raw mode."""
         if self._unfinished is not None and not self._raw:
-            _output_for(self._unfinished.stream).buffer.write(b"\n")
-            _output_for(self._unfinished.stream).flush()
+            _write_to(self._unfinished.stream, b"\n")
 
 
-def _output_for(stream: api.LogStream.ValueType) -> TextIO:
-    return sys.stderr if stream == api.LOG_STREAM_STDERR else sys.stdout
+def _write_to(stream: api.LogStream.ValueType, data: bytes) -> None:
+    output = sys.stderr if stream == api.LOG_STREAM_STDERR else sys.stdout
+    output.buffer.write(data)
+    output.flush()
 
 
 def _slot_width(client: Client, reference: str) -> int:

@@ -104,8 +104,9 @@ def _read_logs(
 
     for answer in client.services.logs(next_request):
         fresh = positions.ingest_lines(answer.lines)
-        warnings = [text for text in answer.warnings if text not in warned_before]
-        warned.update(dict.fromkeys(warnings))
-        yield api.ServiceLogsResponse(
-            lines=fresh, warnings=warnings, is_unsorted=answer.is_unsorted
-        )
+        if len(fresh) < len(answer.lines):
+            del answer.lines[:]
+            answer.lines.extend(fresh)
+        answer.warnings[:] = [text for text in answer.warnings if text not in warned_before]
+        warned.update(dict.fromkeys(answer.warnings))
+        yield answer

@@ -97,7 +97,7 @@ class TaskMethods(ControlRequests):
         is_unsorted = request.backlog_first and len(tasks) > 1 and options.tail != 0
         backlog = None
         if is_unsorted or not options.follow:
-            backlog = Backlog(tasks)
+            backlog = Backlog(tasks, options.follow)
             batches = self.logs.read_logs(tasks, copy_with(options, follow=False))
             async with aclosing(batches):
                 async for batch in batches:

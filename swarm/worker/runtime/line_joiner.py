@@ -30,6 +30,8 @@ class LineJoiner:
 
     def add(self, piece: LogLine) -> list[LogLine]:
         """Add a chunk, and return the lines that are now complete or too long to buffer."""
+        if not self._unfinished_by_stream and piece.data.endswith(b"\n"):
+            return [piece]
         lines: list[LogLine] = []
         begun = self._unfinished_by_stream.get(piece.stream)
         if begun is not None and len(begun.data) + len(piece.data) > LINE_BYTES_MAX:

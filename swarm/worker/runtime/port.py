@@ -253,7 +253,7 @@ class Found:
     exit: Exit | None = None  # How the container exited, or None if it hasn't.
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # A frozen class takes much longer to create.
 class LogLine:
     """A line of a task's output, or part of a line if `data` has no trailing newline."""
 

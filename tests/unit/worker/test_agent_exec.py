@@ -64,6 +64,7 @@ class Manager:
 
     def __init__(self, *typed: api.AttachInput) -> None:
         self._typed = list(typed)
+        self._has_client = bool(typed)
         self.shown: list[api.AttachOutput] = []
         self._said_all = asyncio.Event()
 
@@ -79,7 +80,7 @@ class Manager:
     async def read(self) -> object:
         if self._typed:
             return self._typed.pop(0)
-        if self.shown[1:]:
+        if self._has_client:
             await self._said_all.wait()
         return grpc.aio.EOF
 
@@ -104,6 +105,21 @@ async def test_exec_terminal_has_a_size_from_the_start() -> None:
     assert said.stdout == b"a file"
     assert end.exit.exit_code == 5
     assert runtime.listing.closed
+
+
+async def test_waiting_output_is_joined_and_precedes_an_error() -> None:
+    class Broken(Listing):
+        async def output(self) -> AsyncIterator[LogLine]:
+            for stream in ("stdout", "stdout", "stderr", "stdout"):
+                yield LogLine(stream, 0, b"x")
+            raise RuntimeFailed("Docker has stopped")
+
+    runtime, manager = Runtime(), Manager(SIZE)
+    runtime.listing = Broken()
+    await run(runtime, manager)
+    _, *outputs, end = manager.shown
+    assert [(one.stdout, one.stderr) for one in outputs] == [(b"xx", b""), (b"", b"x"), (b"x", b"")]
+    assert end.exit.message == "Docker has stopped"
 
 
 async def test_unrunnable_command_has_a_shell_exit_code() -> None:

@@ -7,8 +7,9 @@ import asyncio
 import pytest
 
 from swarm import api
-from swarm.worker import logs
-from swarm.worker.logs import BATCH_LINES, BYTES_WAITING, LINES_WAITING, send_logs
+from swarm.worker import logs, output_buffer
+from swarm.worker.logs import send_logs
+from swarm.worker.output_buffer import BATCH_LINES
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX
 from swarm.worker.runtime.port import LogLine, RuntimeFailed
 from tests.support.fake_runtime import FakeRuntime
@@ -58,14 +59,14 @@ async def test_line_is_joined_across_interleaved_streams(runtime):
         LogLine("stdout", 4, b"no "),
         LogLine("stdout", 5, b"end"),
     ]
-    [batch] = await read(runtime)
-    assert [(line.data.decode(), line.timestamp_ns, line.partial) for line in batch.lines] == [
+    lines = [line for batch in await read(runtime) for line in batch.lines]
+    assert [(line.data.decode(), line.timestamp_ns, line.partial) for line in lines] == [
         ("other", 2, False), ("aüb", 3, False), ("no end", 5, True),
     ]  # fmt: skip
 
 
 async def test_overtaking_line_says_when_the_held_line_began(runtime, monkeypatch):
-    monkeypatch.setattr(logs, "BATCH_LINES", 1)
+    monkeypatch.setattr(output_buffer, "BATCH_LINES", 1)
     monkeypatch.setattr(logs, "UNFINISHED_S", 600)
     runtime.tasks["t1"].output += [
         LogLine("stdout", 1, b"a"),
@@ -111,9 +112,7 @@ async def test_empty_log_sends_no_batches(runtime):
     assert await read(runtime) == []
 
 
-@pytest.mark.parametrize(
-    ("size", "most"), [(1, LINES_WAITING + BATCH_LINES), (2**20, BYTES_WAITING >> 20)]
-)
+@pytest.mark.parametrize(("size", "most"), [(1, 2 * BATCH_LINES), (2**20, 2)])
 @pytest.mark.usefixtures("virtual_time")
 async def test_reading_pauses_while_the_receiver_is_blocked(runtime, size, most):
     produced = 0
@@ -134,7 +133,7 @@ async def test_reading_pauses_while_the_receiver_is_blocked(runtime, size, most)
     while produced != before:
         before = produced
         await asyncio.sleep(0.05)
-    assert produced <= most + 2
+    assert produced <= most
     reading.cancel()
     with pytest.raises(asyncio.CancelledError):
         await reading

@@ -7,6 +7,7 @@ import struct
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
+from functools import lru_cache
 from typing import Any, Literal
 
 from swarm.worker.runtime.docker.errors import raise_for_status
@@ -165,5 +166,9 @@ def unix_ns(stamp: str) -> int:
     if parts is None:
         raise ValueError(f'"{stamp}" is not a valid time')
     seconds, fraction, zone = parts.groups("")
-    whole = int(datetime.fromisoformat(seconds + zone.replace("Z", "+00:00")).timestamp())
-    return whole * 1_000_000_000 + int(fraction.ljust(9, "0"))
+    return _unix_seconds(seconds + zone) * 1_000_000_000 + int(fraction.ljust(9, "0"))
+
+
+@lru_cache  # Many lines of a busy log share their second.
+def _unix_seconds(stamp: str) -> int:
+    return int(datetime.fromisoformat(stamp).timestamp())
