@@ -120,6 +120,7 @@ torture: venv  ## kill real managers, cut them off and fill their disks, as root
 .PHONY: bench
 bench:  ## compare our speed with Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder for JSON]
 	$(BIN)/python -m benchmarks.commands --swarm $(if $(OUT),--json $(OUT)/commands.json)
+	$(BIN)/python -m benchmarks.daily --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/daily.json)
 	$(BIN)/python -m benchmarks.replicas --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/replicas.json)
 	$(BIN)/python -m benchmarks.writes --etcd --swarm --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/writes.json)
 	$(BIN)/python -m benchmarks.failover --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) --swarm $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/failover.json)

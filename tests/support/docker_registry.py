@@ -12,6 +12,7 @@ from pathlib import Path
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.cluster import Cluster
 from tests.support.needs import require
+from tests.support.networks.lab import STATE, Node
 from tests.support.waiting import until
 
 # The bcrypt hash of the password "secret".
@@ -55,6 +56,17 @@ class DockerRegistry:
     def _answers(self) -> bool:
         with socket.socket() as probe:
             return probe.connect_ex((self._host, 15000)) == 0
+
+
+def start_registry_on(node: Node) -> str:
+    """Start a registry without TLS on a test machine, and return its address."""
+    require("docker-registry")
+    storage = {"filesystem": {"rootdirectory": f"{STATE}/registry"}}
+    settings = {"version": "0.1", "storage": storage, "http": {"addr": ":5000"}}
+    node.path("/run/registry.yml").write_text(json.dumps(settings))
+    node.spawn("registry", "docker-registry serve /run/registry.yml")
+    until(lambda: node.run("ss -Htln sport 5000"), saying="the registry listens")
+    return f"{node.address}:5000"
 
 
 def write_app(folder: Path, version: str, name: str = "app:latest") -> Path:

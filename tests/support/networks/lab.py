@@ -71,6 +71,11 @@ class Node(Caller):
     def read_log(self, name: str = "swarmd") -> str:
         return read_log(self.path(f"{STATE}/{name}.log"))
 
+    def count_sent_bytes(self) -> int:
+        """Return the bytes that this machine has sent to other machines."""
+        (link,) = json.loads(self.run("ip -json -stats link show eth0"))
+        return link["stats64"]["tx"]["bytes"]
+
     def find_processes(self, word: str) -> list[Path]:
         """Return the /proc folders of this machine's processes with `word` in their command."""
         found: list[Path] = []
