@@ -16,10 +16,11 @@ from tests.support.task_runs import make_run
 
 
 @pytest.mark.parametrize("mode", [stat.S_IFDIR, stat.S_IFREG])
-async def test_current_engine_gets_the_subpath(mode: int) -> None:
+async def test_current_engine_gets_the_subpath(mode: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{Subpaths.__module__}.is_podman", AsyncMock(return_value=False))
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/v", volume_subpath="a")
     run, identity = make_run("t", "t", "image", mounts=[mount]), Identity("c", "n")
-    engine: Any = SimpleNamespace(api_version="v1.45", version=AsyncMock(return_value={}))
+    engine: Any = SimpleNamespace(api_version="v1.45")
     contents = SimpleNamespace(stat_path=AsyncMock(return_value=api.PathStat(mode=mode)))
     helper: Any = SimpleNamespace(open_volumes=lambda *_: nullcontext((contents, ["/whole"])))
     mount.volume_no_copy = mode == stat.S_IFREG

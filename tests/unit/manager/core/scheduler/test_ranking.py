@@ -30,6 +30,9 @@ class Specs:
     def spec(self, service_id: str, revision: int) -> api.ServiceSpec | None:
         return self.specs.get(service_id)
 
+    def image(self, image_id: str) -> None:
+        return None
+
 
 def spec_of(
     cpus=0, ports=(), constraints=(), most=0, spread=(), platforms=(), memory=0, generic=()
