@@ -47,6 +47,8 @@ _SERVER_OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", -1),
     ("grpc.so_reuseport", 0),
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", _STREAM_WINDOW_BYTES),
     *SERVER_KEEPALIVE,
 )
 # The options for reconnecting and keepalive are added by `swarm.security.tls`.
@@ -97,13 +99,7 @@ async def serve_node_port(
     daemon: DaemonServicer | None = None,
 ) -> grpc.aio.Server:
     """Start the mutual TLS server that other nodes and remote users use."""
-    options = (
-        *_SERVER_OPTIONS,
-        *limit_strangers(),
-        ("grpc.http2.bdp_probe", 0),
-        ("grpc.http2.lookahead_bytes", _STREAM_WINDOW_BYTES),
-    )
-    server = create_server(interceptor, options)
+    server = create_server(interceptor, (*_SERVER_OPTIONS, *limit_strangers()))
     add_RaftServicer_to_server(raft, server)
     add_ManagersServicer_to_server(managers, server)
     add_DispatcherServicer_to_server(dispatcher, server)
