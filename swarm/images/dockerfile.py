@@ -5,11 +5,13 @@ The builder validates everything else. Source: docs.docker.com/reference/dockerf
 
 from __future__ import annotations
 
+import glob
 import re
 import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 from itertools import takewhile
 
 from swarm.model import reference
@@ -228,7 +230,18 @@ def line_of(instructions: list[Instruction], step: str) -> int:
         shown = _comparable(f"{one.keyword} {one.rest}")
         if shown == wanted or (len(wanted) > 12 and shown.startswith(wanted.removesuffix("..."))):
             return one.line
-    return 0
+    return next((one.line for one in instructions if _may_be_shown_as(one, wanted)), 0)
+
+
+def _may_be_shown_as(one: Instruction, step: str) -> bool:
+    """Allow for BuildKit expanding variables, and adding the first line of a here-document."""
+    text = f"{one.keyword} {one.rest}"
+    if one.keyword == "RUN" and one.heredocs:
+        first, _, more = one.heredocs[0].content.strip().partition("\n")
+        text += f" ({first}{'...' if more else ''})"
+    pattern = _VARIABLE.sub("*", glob.escape(_comparable(text)))
+    has_same_files = one.keyword == "RUN" or pattern.count(" ") == step.count(" ")
+    return has_same_files and fnmatchcase(step, pattern)
 
 
 def _comparable(step: str) -> str:

@@ -52,3 +52,12 @@ def test_instructions_with_their_lines() -> None:
 def test_syntax_error_names_its_line(text: str, error: str) -> None:
     with pytest.raises(DockerfileError, match=error):
         parse(text)
+
+
+@pytest.mark.parametrize(
+    ("step", "line"),
+    [("COPY a /app", 2), ("COPY a b /app", 0), ("RUN make -j 2", 3), ("RUN <<E (set -e...)", 4)],
+)
+def test_step_is_found_as_buildkit_shows_it(step: str, line: int) -> None:
+    found = parse('FROM a\nCOPY a $HOME\nRUN make "${FLAGS}"\nRUN <<E\nset -e\nmake\nE\n')
+    assert line_of(found, step) == line
