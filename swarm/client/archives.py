@@ -19,7 +19,7 @@ def walk_tree(top: Path) -> Iterator[Path]:
     pending = [top]
     while pending:
         yield (path := pending.pop())
-        if path.is_dir() and not path.is_symlink():
+        if not path.is_symlink() and path.is_dir():
             pending += path.iterdir()
 
 
