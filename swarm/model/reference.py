@@ -13,9 +13,9 @@ DEFAULT_DOMAIN = "docker.io"
 _LEGACY_DOMAIN = "index.docker.io"
 DOCKER_HUB = "https://index.docker.io/v1/"
 _HUB_HOSTS = ("", DEFAULT_DOMAIN, _LEGACY_DOMAIN, "registry-1.docker.io")
-# The demo image isn't in any registry. Each node builds it locally.
 # This prefix makes an image the additional context of a build.
 IMAGE_CONTEXT = "docker-image://"
+# The demo image isn't in any registry. Each node builds it locally.
 DEMO_NAME = "swarm/demo"
 _OFFICIAL = "library/"
 _DEFAULT_TAG = "latest"

@@ -401,7 +401,7 @@ def test_docker_build_adds_an_image_to_the_cluster(docker: Docker, tmp_path: Pat
     failed = docker.run("build", "-q", "-", stdin="FROM built:1\nRUN cat /file && exit 3\n")
     assert failed.returncode
     assert "content" in failed.stderr
-    assert "exit status 3" in failed.stderr
+    assert "exit code: 3" in failed.stderr
     refused = docker.run("build", "-", stdin="FROM built:1\nRUNN\n")
     assert "dockerfile parse error line 2: unknown instruction: RUNN" in refused.stderr
     answer = docker.get("/build", "POST", "no archive")

@@ -105,6 +105,7 @@ def test_all_other_routes_and_methods_are_forbidden(manager: Manager, access: Ac
         for method, path in allowed
         for name in ("create", "prune")
     }
+    allowed.add(("GET", "/containers/buildx_buildkit_{builder}/json"))
     for path in {route.path for route in ROUTES}:
         for method in ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"):
             for version in ("", "/v1.44") if (method, path) not in allowed else ():

@@ -36,8 +36,6 @@ def confine_step(wanted: dict[str, Any], template: dict[str, Any], bundle: Path)
     user = process["user"]
     # Docker 20.10 leaves out the primary group (CVE-2022-36109).
     user["additionalGids"] = sorted({user["gid"], *user.get("additionalGids", ())})
-    if user["uid"] != 0:
-        process["capabilities"] = {"bounding": template["process"]["capabilities"]["bounding"]}
     # As for a task, the mounts of /dev come last, so that no link can lead another mount over them.
     mounts = [mount for mount in template["mounts"] if not _is_in_dev(mount)]
     of_dev = {mount["destination"]: mount for mount in template["mounts"] if _is_in_dev(mount)}
