@@ -27,6 +27,7 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 # An additional context becomes an image, because Docker's API can't name a second folder.
 _COPY_ALL = "FROM scratch\nCOPY . /\n"
+_CURRENT_API_VERSION = (1, 51)  # Docker 28.5 has this version.
 _PARSER_ARGUMENT = "BUILDKIT_SYNTAX"
 _OFFICIAL_PARSER = re.compile(
     r"(docker\.io/|(?P<mirror>\S+/))?docker/dockerfile(-upstream)?([:@][\w.:@-]+)?"
@@ -72,17 +73,25 @@ class Build:
         except dockerfile.DockerfileError as error:
             raise RuntimeRefused(f"dockerfile parse error line {error}") from None
         except (_UnknownSyntax, _Misread) as error:
-            # Unknown syntax can also be a typing error.
-            verb = "is" if isinstance(error, _Misread) else "may be"
-            raise RuntimeRefused(
-                f"This node's Docker {await self._engine.read_version()} {verb} too old for the "
-                f"Dockerfile ({self._as_written(str(error))}). Install Docker 28.5 or later on the "
-                "node, or build elsewhere and use `swarmctl image load`."
-            ) from None
+            raise RuntimeRefused(await self._explain_age(error)) from None
         except RuntimeRefused as error:
             raise RuntimeRefused(self._as_written(str(error))) from None
         except RuntimeFailed as error:
             raise RuntimeFailed(self._as_written(str(error))) from None
+
+    async def _explain_age(self, error: RuntimeRefused) -> str:
+        problem = self._as_written(str(error))
+        if await self._engine.read_api_version() >= _CURRENT_API_VERSION:
+            return (
+                f"{problem}. If this syntax is new, add `# syntax=docker/dockerfile:1` as line 1."
+            )
+        # Unknown syntax can also be a typing error.
+        verb = "is" if isinstance(error, _Misread) else "may be"
+        return (
+            f"This node's Docker {await self._engine.read_version()} {verb} too old for the "
+            f"Dockerfile ({problem}). Install Docker 28.5 or later on the node, or build elsewhere "
+            "and use `swarmctl image load`."
+        )
 
     async def _choose_parser(self) -> api.Image:
         """Build with the engine's own parser if it can, because that needs no download."""
