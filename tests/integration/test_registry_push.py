@@ -151,16 +151,29 @@ def test_docker_pushes_own_names_until_user_is_removed(
     docker, image = DockerCli(dockerd, tmp_path), f"{address}/shop/web:1"
     login = "login", "-u", "job", "--password-stdin", address
     docker.do("load", "-i", str(write_app(tmp_path, "v1", image)))
-    assert "Log in with a token" in docker.run("push", image).stderr
-    assert "damaged or incomplete" in docker.run(*login, stdin=token[:-9]).stderr
+    # A newer Docker tries a registry on loopback again without TLS, and shows only that error.
+    shows_reasons = docker.do("version", "-f", "{{.Server.Version}}").startswith("20.")
+
+    def check_refused(reason: str, *words: str, stdin: str = "") -> None:
+        done = docker.run(*words, stdin=stdin)
+        assert done.returncode == 1
+        assert reason in done.stderr or not shows_reasons
+
+    check_refused("Log in with a token", "push", image)
+    check_refused("damaged or incomplete", *login, stdin=token[:-9])
     docker.do(*login, stdin=token)
     docker.do("push", image)
-    image_id = registry.cluster.do("image", "inspect", "-f", "{{.Id}}", "shop/web:1").strip()
+    with registry.cluster.connect() as client:
+        stored = client.images.get("shop/web:1").image
     docker.do("rmi", image)
     docker.do("pull", image)
-    assert docker.do("image", "inspect", "-f", "{{.Id}}", image) == image_id
+    # The containerd store knows an image by its manifest.
+    assert docker.do("image", "inspect", "-f", "{{.Id}}", image) in (
+        stored.config_digest,
+        stored.id,
+    )
     docker.do("tag", image, f"{address}/postgres:17")
-    assert "denied: User job may not" in docker.run("push", f"{address}/postgres:17").stderr
+    check_refused("denied: User job may not", "push", f"{address}/postgres:17")
 
     with registry.cluster.connect() as client:
         records = [
@@ -169,9 +182,8 @@ def test_docker_pushes_own_names_until_user_is_removed(
         client.users.remove("job")
     assert {record.refused for record in records} == {False, True}
     assert all(record.caller.address for record in records)
-    for done in (docker.run("push", image), docker.run(*login, stdin=token)):
-        assert done.returncode == 1
-        assert "Your token has been revoked." in done.stderr
+    check_refused("Your token has been revoked.", "push", image)
+    check_refused("Your token has been revoked.", *login, stdin=token)
     docker.do("rmi", image, f"{address}/postgres:17")
 
 

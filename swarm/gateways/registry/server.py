@@ -234,6 +234,9 @@ def _error_response(request: web.Request, error: RequestError) -> web.Response:
     body = {"errors": [{"code": error.code, "message": str(error)}]}
     response = web.json_response(body, status=error.status)
     if error.code == "UNAUTHORIZED":
-        realm = f"https://{request.host}/token"
-        response.headers["WWW-Authenticate"] = f'Bearer realm="{realm}",service="swarm"'
+        # Only Docker's containerd store skips the ping. It wouldn't trust our certificate when it
+        # fetches a token (moby issue 52361).
+        bearer = f'Bearer realm="https://{request.host}/token",service="swarm"'
+        is_ping = request.path == "/v2/"
+        response.headers["WWW-Authenticate"] = bearer if is_ping else 'Basic realm="swarm"'
     return response
