@@ -387,7 +387,7 @@ def test_engine_of_a_node_is_not_shared(clusters: Clusters, tmp_path_factory) ->
     deployer.run(f"run --rm --name shop_x --network none {image} sleep 0")
     engine = DockerCli(Path(cluster.docker_host.removeprefix("unix://")), deployer.home)
     assert "base" not in engine.do("images", "--format", "{{.Repository}}")
-    (deployer.home / "Dockerfile").write_text("FROM shop/web:1")
+    (deployer.home / "Dockerfile").write_text("FROM shop/web:1\nCOPY Dockerfile /")
     deployer.run("build .")
     assert "base" not in engine.do("images", "--format", "{{.Repository}}")
     check_inherits_no_options(cluster, deployer)

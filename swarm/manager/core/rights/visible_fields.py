@@ -51,7 +51,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse,
     # `check_call` has made sure that these parts are about the caller's own objects.
     api.ReleaseView, api.VolumeBackup, api.VolumeChoice, api.VolumeRemoval, api.ResolvedImage,
-    api.AttachOutput, api.PathStat, api.ProcessRow, api.StackBackup,
+    api.AttachOutput, api.PathStat, api.ProcessRow, api.StackBackup, api.ContextQuery,
 })  # fmt: skip
 
 # These fields are shown of objects that aren't the reader's own. A message that is in neither table

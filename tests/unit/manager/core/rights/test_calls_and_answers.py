@@ -276,6 +276,11 @@ def test_deployer_sees_only_names_of_backup_targets(cluster: StacksWithUsers) ->
     assert cluster.show(cluster.deployer, answer).backup_targets == [api.BackupTarget(name="far")]
 
 
+def test_deployer_sees_which_files_its_build_needs(cluster: StacksWithUsers) -> None:
+    query = api.ContextQuery(listing={"paths": ["src"]})
+    assert cluster.show(cluster.deployer, api.ImageProgress(query=query)).query == query
+
+
 def test_refusal_says_which_name_to_use(cluster: StacksWithUsers) -> None:
     with pytest.raises(Refused, match=r"change stack blog\. Use one of your stacks \(shop"):
         call(cluster, stack_request("blog"))
