@@ -99,8 +99,8 @@ def build(
             build_image, session.client, settings, contexts=to_map(contexts), on_output=on_output
         )
         image = _build_from_stdin(start, file) if path == "-" else start(Path(path), file)
-    if quiet:
-        click.echo(image.config_digest)
+    built = ", ".join(image.names) or image.config_digest
+    click.echo(image.config_digest if quiet else f"Built {built}")
 
 
 @contextmanager

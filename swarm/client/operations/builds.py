@@ -38,6 +38,7 @@ _STEP = re.compile(
 )
 # BuildKit ends a failed step with this line. Steps of other stages may still print after it.
 _FAILED_STEP = re.compile(r"^#\d+ ERROR$", re.MULTILINE)
+_OTHER_WORK = re.compile(r"^#\d+ (?:\[internal\]|exporting to image)", re.MULTILINE)
 _READING_STEP = re.compile(r"(?:ONBUILD )?(?:COPY|ADD|RUN --mount)", re.IGNORECASE)
 # Docker's classic builder prints this instead of the steps of a base image's ONBUILD triggers.
 _TRIGGERS = re.compile(r"# Executing \d+ build trigger")
@@ -240,7 +241,8 @@ def _follow_build(
             output = _shorten_output(output + progress.text)
             on_output(progress.text)
     except SwarmError as error:
-        steps = _STEP.findall(_FAILED_STEP.split(output)[0])
+        # An error in loading the context or in storing the image belongs to no step.
+        steps = _STEP.findall(_OTHER_WORK.split(_FAILED_STEP.split(output)[0])[-1])
         failed = source.find_step(steps[-1] if steps else "")
         if failed is None:
             raise BuildError(error.message, output) from error

@@ -203,6 +203,7 @@ class _Images:
                 if fresh or self._find_named(name) != image_id:
                     self.client.images.tag(image_id, name, build_digests=fresh)
         else:
+            on_output(f"Building image {job.names[0]}\n")
             image_id = self._build_image(job, on_output)
         self.id_by_name |= dict.fromkeys(job.names, image_id)
         return image_id

@@ -21,6 +21,7 @@ _ERROR_NOISE = re.compile(
     r"|failed to (create LLB definition|build LLB): |executor failed running \[.*\]: "
     r'|process ".*" did not complete successfully: |failed to calculate checksum of ref \S+: '
     r"|failed to compute cache key: |failed to walk \S+: |(?<![^\s\"])/[^\s\"]+/buildkit-mount\d+"
+    r"|(?<=not found): not found"
 )
 _MESSAGE_BYTES_MAX = 16 << 20  # A single message can contain a lot of output.
 

@@ -159,6 +159,12 @@ def test_failed_step_is_named_as_it_was_written(announced, node, client, folder)
         build_image(client, api.BuildSettings(), folder, None)
 
 
+def test_failed_transfer_is_blamed_on_no_step(node, client, folder):
+    node.failing_output = "#1 [1/2] FROM a\n#2 [internal] load build context\n#2 ERROR\n"
+    with pytest.raises(SwarmError, match=r"^exit code: 3"):
+        build_image(client, api.BuildSettings(), folder, inline="FROM a\nCOPY . /\n")
+
+
 def test_only_the_logins_of_base_images_are_sent(client, folder, monkeypatch):
     monkeypatch.setenv("DOCKER_CONFIG", str(folder))
     for server in ("a.example", "b.example"):
