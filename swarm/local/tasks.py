@@ -14,6 +14,7 @@ from pathlib import Path
 
 from swarm.local.record import LocalNode
 from swarm.model.runtimes import DRIVERS
+from swarm.worker.builds.sandbox import list_sandboxes, remove_sandbox
 from swarm.worker.network.router import remove_router
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
@@ -92,6 +93,8 @@ async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) 
             problems.append(str(error))
         finally:
             await runtime.close()
+    for place in list_sandboxes(folder.parent):
+        await remove_sandbox(place)
     return problems + await asyncio.to_thread(_remove_router, identity)
 
 

@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from swarm.local.tasks import identity_of
+from swarm.worker.builds.sandbox import list_sandboxes
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.oci import cgroup
 from tests.support.gate import count_daemons
@@ -146,6 +147,9 @@ class Machine:
 
     def _remove_cgroups(self) -> None:
         """Remove the cgroups of this host's containers, which belong to the real machine."""
+        for worker in [self.state / "worker", *self.state.glob("*/worker")]:
+            for place in list_sandboxes(worker):
+                cgroup.remove_group(cgroup.group_path(place.name))
         for identity in filter(None, map(identity_of, [self.state, *self.state.glob("*")])):
             count_daemons()
             pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"

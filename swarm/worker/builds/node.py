@@ -15,7 +15,7 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries
 from swarm.model.runtimes import needs_containers_message
 from swarm.worker.builds.folders import Folders
-from swarm.worker.builds.sandbox import remove_sandbox
+from swarm.worker.builds.sandbox import list_sandboxes, remove_sandbox
 from swarm.worker.images.engine import image_engine
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.store import ImageStore
@@ -98,7 +98,7 @@ class NodeBuilder:
 
     async def remove_leftovers(self) -> None:
         """Remove the sandboxes of a crashed agent, and the build cache of release 0.2.0."""
-        for place in await asyncio.to_thread(list, self.folder.glob("engines/*/build-*")):
+        for place in await asyncio.to_thread(list_sandboxes, self.folder.parent):
             await remove_sandbox(place)
         for path in await asyncio.to_thread(list, self.folder.glob("*")):
             if path.name != "engines":

@@ -141,6 +141,11 @@ async def open_sandbox(
         await uninterrupted(remove_sandbox(place, sandbox))
 
 
+def list_sandboxes(worker_folder: Path) -> list[Path]:
+    """Return the places of an agent's sandboxes. A killed agent leaves them behind."""
+    return list(worker_folder.glob("builder/engines/*/build-*"))
+
+
 async def remove_sandbox(place: Path, running: Sandbox | None = None) -> None:
     """Remove the temporary files and the cgroups of a sandbox, after killing it if it runs."""
     if running is not None:
