@@ -679,6 +679,7 @@ async def test_devices_namespaces_and_security_options_apply(runtime: Runtime, t
         mkdir /tmp/denied || echo filtered
         echo hello >/data/file
         sleep 1000 & echo $!
+        sleep 1 # Docker 28 can miss that process and hang, if the container ends while it starts.
     """
     rule = {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}
     profile = json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]})
