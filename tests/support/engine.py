@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import ipaddress
 import json
 import os
@@ -30,6 +31,19 @@ def make_settings(kind: str) -> str:
     """Return the daemon.json for one of `KINDS`."""
     features = {} if kind == INSTALLED else {"containerd-snapshotter": kind == CONTAINERD_STORE}
     return json.dumps({"features": features})
+
+
+def remove_dead_plugins() -> None:
+    """Remove the sockets of our network plugins that a killed test run has left behind.
+
+    All engines of a machine share this folder. To look up a volume they ask every plugin, and wait
+    15 seconds for a dead one.
+    """
+    with contextlib.suppress(PermissionError):
+        for path in Path("/run/docker/plugins").glob("swarm-*.sock"):
+            with socket.socket(socket.AF_UNIX) as client:
+                if client.connect_ex(str(path)) == errno.ECONNREFUSED:
+                    path.unlink(missing_ok=True)
 
 
 @contextlib.contextmanager

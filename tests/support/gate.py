@@ -9,7 +9,7 @@ from collections.abc import Generator
 
 import pytest
 
-from tests.support import needs
+from tests.support import engine, needs
 
 # Only tests with real processes get a second try. Nothing else depends on the machine's load.
 RETRIED = ("tests/smoke/test_cluster.py", "tests/integration/", "tests/e2e/")
@@ -34,6 +34,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="run failed tests with real processes again, and report those that pass as FLAKY",
     )
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    if not hasattr(session.config, "workerinput"):
+        engine.remove_dead_plugins()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
