@@ -210,11 +210,8 @@ start_in_background() {
     command_line=$(sed -n 's/^ExecStart=//p' /usr/local/lib/systemd/system/swarmd.service)
     # shellcheck disable=SC2086
     setsid $command_line </dev/null >>/var/log/swarmd.log 2>&1 &
-    tries=0
     until swarmctl info >/dev/null 2>&1; do
-        tries=$((tries + 1))
         kill -0 $! 2>/dev/null || fail "swarmd has stopped: $(tail -n 1 /var/log/swarmd.log)"
-        [ $tries -lt 300 ] || fail "swarmd doesn't answer. See /var/log/swarmd.log"
         sleep 0.1
     done
 }

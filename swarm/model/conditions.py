@@ -9,6 +9,7 @@ _ADVICE_BY_KIND = {
     api.CONDITION_KIND_RUNTIME: "Run `swarmd check` on the node.",
     api.CONDITION_KIND_NETWORK: "Run `swarmctl network doctor`.",
     api.CONDITION_KIND_CLOCK: "Switch on NTP on both machines.",
+    api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps`.",
 }
 _CONSEQUENCE_BY_EFFECT = {
     api.CONDITION_EFFECT_AVOID: ", so new tasks prefer other nodes",
@@ -39,6 +40,10 @@ def is_blocked(node: api.Node | None) -> bool:
     if node is None or not node.description.conditions:
         return False
     return find_condition(node, api.CONDITION_EFFECT_BLOCK) is not None
+
+
+def is_shutting_down(node: api.Node) -> bool:
+    return any(each.kind == api.CONDITION_KIND_SHUTDOWN for each in conditions_of(node))
 
 
 def list_kinds(node: api.Node) -> list[str]:

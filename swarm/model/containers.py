@@ -64,6 +64,11 @@ def is_container(spec: api.ServiceSpec) -> bool:
     return RUN_LABEL in spec.annotations.labels and spec.HasField("replicated")
 
 
+def is_one_off(spec: api.ServiceSpec) -> bool:
+    """Return True for a container without `--restart`. As in Docker, a reboot leaves it stopped."""
+    return is_container(spec) and spec.task.restart.condition == api.RESTART_CONDITION_NONE
+
+
 def is_stopped(spec: api.ServiceSpec) -> bool:
     """Return True if the service is a container that must not run until it is started again."""
     return is_container(spec) and not spec.replicated.replicas

@@ -62,17 +62,26 @@ def why_ended(status: api.TaskStatus) -> str:
     return " ".join(status.err.split()).rstrip(".") or "it failed"
 
 
+def is_interrupted(task: api.Task) -> bool:
+    """Return True if the task should run, but has ended with its machine."""
+    return task.status.state == api.TASK_STATE_SHUTDOWN and is_desired_running(task)
+
+
 def is_excused(task: api.Task) -> bool:
-    """Return True if the task couldn't start because of its node.
+    """Return True if the task was interrupted, or couldn't start because of its node.
 
     Such a task is replaced whatever its restart policy says, and no update counts it as a failure.
     """
+    if is_interrupted(task):
+        return True
     return task.status.node_at_fault and has_failed(task) and task.failures < _EXCUSED_FAILURES_MAX
 
 
 def is_yet_to_start(task: api.Task) -> bool:
     """Return True if the task isn't running yet, or a replacement will start in its place."""
-    return task.status.state < api.TASK_STATE_RUNNING or is_excused(task)
+    return task.status.state < api.TASK_STATE_RUNNING or (
+        is_excused(task) and not task.running_at_ns
+    )
 
 
 def has_process(task: api.Task) -> bool:

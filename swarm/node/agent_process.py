@@ -10,17 +10,24 @@ import json
 import logging
 import sys
 from collections.abc import Callable
+from enum import Enum
 from typing import Any
 
 log = logging.getLogger(__name__)
 
 _BACKOFF_FIRST_S = 0.2
 _BACKOFF_MAX_S = 5.0
-_STOP_TIMEOUT_S = 10.0
-# An announcement takes about 0.2 s. This also allows for the election of a new leader.
-_ANNOUNCE_TIMEOUT_S = 2.0
-# When the agent stops its tasks, it gets this much time on top of their grace periods.
-_STOP_TASKS_MARGIN_S = 60.0
+# A stopping agent is killed if it makes no progress for this long, after all grace periods.
+_STOP_TIMEOUT_S = 60.0
+
+
+class Stop(Enum):
+    """The ways to stop the agent. Each value is the agent's command."""
+
+    SILENTLY = "stop"  # Tasks keep running.
+    RESTART = "restart"  # Tasks keep running, and the managers are asked not to replace them.
+    SHUTDOWN = "shut_down"  # Tasks stop, and their containers and logs stay.
+    LEAVE = "stop_all"  # Tasks are removed.
 
 
 class AgentProcess:
@@ -37,9 +44,8 @@ class AgentProcess:
         self._has_tasks_to_stop = False
         # Maps the id of each stopping task to the event loop time at which its grace period ends.
         self._tasks_end_at: dict[str, float] = {}
+        self._progress_at = 0.0
         self._failure = ""
-        self._has_session = False
-        self._restart_announced = asyncio.Event()
 
     def start(self) -> None:
         self._supervisor = asyncio.create_task(self._supervise(), name="agent")
@@ -58,48 +64,28 @@ class AgentProcess:
         self._config["bundle"] = bundle
         self._send_command({"cmd": "renewed", "bundle": bundle})
 
-    async def announce_restart(self) -> None:
-        """Ask the managers for a grace period, and wait briefly until they have stored it."""
-        if not self._has_session:
-            return
-        self._send_command({"cmd": "announce_restart"})
-        try:
-            async with asyncio.timeout(_ANNOUNCE_TIMEOUT_S):
-                await self._restart_announced.wait()
-        except TimeoutError:
-            log.warning("The managers haven't confirmed the restart. They may replace the tasks.")
-
-    async def stop(self, *, stop_tasks: bool = False) -> None:
-        """Stop the agent. Its tasks keep running unless `stop_tasks` is set."""
-        self._stop_command = {"cmd": "stop_all" if stop_tasks else "stop"}
-        self._has_tasks_to_stop = stop_tasks
+    async def stop(self, how: Stop = Stop.SILENTLY) -> None:
+        """Stop the agent, and wait for as long as it makes progress."""
+        self._stop_command = {"cmd": how.value}
+        self._has_tasks_to_stop = how in (Stop.SHUTDOWN, Stop.LEAVE)
         self._stopping.set()
         self._send_command(self._stop_command)
-        if self._supervisor is not None:
-            await self._wait_for(self._supervisor, stop_tasks=stop_tasks)
-            if not self._supervisor.done():
-                if stop_tasks:
-                    log.warning(
-                        "The agent doesn't answer and is killed. Some tasks of this node may "
-                        "still be running."
-                    )
-                self._has_tasks_to_stop = False
-                if self._process is not None and self._process.returncode is None:
-                    self._process.kill()
-                await self._supervisor
+        if self._supervisor is None:
+            return
+        self._progress_at = asyncio.get_running_loop().time()
+        while not self._supervisor.done() and (left_s := self._time_left_s()) > 0:
+            await asyncio.wait({self._supervisor}, timeout=min(left_s, _STOP_TIMEOUT_S))
+        if not self._supervisor.done():
+            log.warning("The agent doesn't stop and is killed. Its tasks may still be running.")
+            self._has_tasks_to_stop = False
+            if self._process is not None and self._process.returncode is None:
+                self._process.kill()
+            await self._supervisor
 
-    async def _wait_for(self, supervisor: asyncio.Task[None], *, stop_tasks: bool) -> None:
-        """Wait for the agent process to exit, with a timeout in case it hangs."""
-        clock = asyncio.get_running_loop().time
-        began = clock()
-        while not supervisor.done():
-            if stop_tasks:
-                until = max([began, *self._tasks_end_at.values()]) + _STOP_TASKS_MARGIN_S
-            else:
-                until = began + _STOP_TIMEOUT_S
-            if clock() >= until:
-                return
-            await asyncio.wait({supervisor}, timeout=until - clock())
+    def _time_left_s(self) -> float:
+        awaited = self._tasks_end_at.values() if self._has_tasks_to_stop else ()
+        deadline = max([self._progress_at, *awaited]) + _STOP_TIMEOUT_S
+        return deadline - asyncio.get_running_loop().time()
 
     async def _supervise(self) -> None:
         backoff_s = _BACKOFF_FIRST_S
@@ -155,7 +141,6 @@ class AgentProcess:
                 log.warning("the agent sent something that is not JSON")
             else:
                 self._handle_event(event)
-        self._has_session = False
         return await self._process.wait()
 
     def _handle_event(self, event: dict[str, Any]) -> None:
@@ -165,17 +150,19 @@ class AgentProcess:
             log.error("The agent can't work: %s. It tries again.", failure.rstrip("."))
         self._failure = failure
         if event.get("event") == "stopping":
-            task_id, within_s = str(event["task_id"]), float(event["within_s"])
-            self._tasks_end_at.pop(task_id, None)
-            if within_s:
-                self._tasks_end_at[task_id] = asyncio.get_running_loop().time() + within_s
-        if event.get("event") in ("session", "no_session"):
-            self._has_session = event["event"] == "session"
-        if event.get("event") == "restart_announced":
-            self._restart_announced.set()
+            self._record_stop(str(event["task_id"]), float(event["within_s"]))
         if event.get("event") in ("stopped", "failed"):
             self._has_tasks_to_stop = False
         self._on_event(event)
+
+    def _record_stop(self, task_id: str, within_s: float) -> None:
+        now = asyncio.get_running_loop().time()
+        if within_s:
+            # Repeating a failed stop is no progress, or a dead Docker would block a reboot forever.
+            end_at = now + within_s
+            self._tasks_end_at[task_id] = min(end_at, self._tasks_end_at.get(task_id, end_at))
+        elif self._tasks_end_at.pop(task_id, None):
+            self._progress_at = now
 
     def _send_command(self, command: dict[str, Any]) -> None:
         process = self._process

@@ -35,9 +35,6 @@ from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
 
-# The volumes can't be restored without the agent. This limit applies only if it hangs.
-_RESTORED_AGENT_START_S = 300.0
-
 
 class DaemonApi(DaemonServicer):
     def __init__(self, node: Node) -> None:
@@ -99,7 +96,7 @@ class DaemonApi(DaemonServicer):
                     await node.restore(settings, source)
                 version = source.backup.header.store_version
                 answer = api.RestoreResponse(store_version=version, backup=source.stored)
-        await node.wait_for_agent(_RESTORED_AGENT_START_S)
+        await node.wait_for_agent()
         cluster, store = await self._read_cluster(), self._manager.store
         await self._register_former_images(context)
         held = set(Layout(folder.images).pinned_digests())

@@ -20,6 +20,7 @@ from swarm.host.sockets.listener import allow_many_connections
 from swarm.model.host_access import ALLOW_HELP
 from swarm.model.runtimes import RUNTIME_HELP
 from swarm.node import config as settings
+from swarm.node.agent_process import Stop
 from swarm.node.config import ConfigError, NodeConfig, reload_config
 from swarm.node.errors import EXPECTED_ERRORS, StateError
 from swarm.node.systemd import Supervisor, is_machine_stopping
@@ -122,8 +123,9 @@ _EXAMPLE = "\b\nExample:\n  # Check if this machine can run swarm\n  swarmd chec
 def command(ctx: click.Context, **flags: Any) -> None:
     """Run this machine as a node of a cluster.
 
-    Containers keep running when swarmd stops. SIGHUP makes it read labels, log level, resources,
-    insecure registries and the allowed host access from the settings again.
+    After SIGTERM, containers keep running, unless systemd is shutting the machine down. SIGINT
+    stops them. SIGHUP makes swarmd read labels, log level, resources, insecure registries and the
+    allowed host access from the settings again.
     """
     given = {name: value for name, value in flags.items() if value not in (None, ())}
     try:
@@ -239,10 +241,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         # Stop the node before its sockets, so that leadership is transferred before clients are
         # disconnected.
         if node is not None:
-            # SIGINT says that swarmd won't be back soon. Our container image is stopped with it.
-            may_return = received == {signal.SIGTERM}
-            is_restart = may_return and not await asyncio.to_thread(is_machine_stopping)
-            await node.stop(is_restart=is_restart)
+            await node.stop(await _choose_stop(received))
         await docker_sockets.close()
         if front is not None:
             await front.stop()
@@ -250,6 +249,17 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
             await server.stop(0)
         supervisor.close()
     return 0
+
+
+async def _choose_stop(received: set[signal.Signals]) -> Stop:
+    """Return what the signals that swarmd has received mean for its tasks."""
+    if not received:
+        return Stop.SILENTLY
+    # SIGINT stands for a shutdown on machines without systemd, such as our container image.
+    if signal.SIGINT in received or await asyncio.to_thread(is_machine_stopping):
+        log.info("The node shuts down. Its tasks are stopped, each within its grace period.")
+        return Stop.SHUTDOWN
+    return Stop.RESTART
 
 
 def _reload_settings(node: "Node", given: Mapping[str, Any]) -> None:

@@ -7,7 +7,7 @@ point.
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -23,7 +23,7 @@ from swarm.manager.manager import RemovedFromCluster
 from swarm.model.networks import agent_port
 from swarm.node import bootstrap, errors
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
-from swarm.node.agent_process import AgentProcess
+from swarm.node.agent_process import AgentProcess, Stop
 from swarm.node.config import NodeConfig
 from swarm.node.identity import LOCKED, NodeIdentity
 from swarm.node.joining import addresses_of, join_cluster, renew_certificate
@@ -43,9 +43,11 @@ _RENEWAL_PAUSE_MIN_S = 1.0
 _RENEWAL_RETRY_S = 60.0
 _CLOCK_CHECK_S = 60.0
 _MAINTENANCE_S = 5.0
-# `join` waits this long for a new manager to start, and again for the agent to connect. After that,
-# the node keeps trying in the background.
+# `join` waits for a new manager to start, and for the agent to connect. It stops waiting after this
+# time if an attempt has failed. The node then keeps trying in the background.
 _JOIN_TIMEOUT_S = 15.0
+# Without a failure the machine is probably just slow, and gets this many times as long.
+_SLOW_MACHINE_FACTOR = 20
 # `leave` waits this long for a demotion. The agent repeats a failed change of role after 10 s.
 _DEMOTION_TIMEOUT_S = 15.0
 _DEMOTION_POLL_S = 0.1
@@ -222,7 +224,7 @@ class Node:
                 raise
         if identity.is_manager:
             await self._wait_until_manager()
-        await self.wait_for_agent(_JOIN_TIMEOUT_S)
+        await self.wait_for_agent()
 
     def _addresses_to_join_with(self, request: api.JoinRequest) -> tuple[Addresses, str]:
         """Return this node's addresses for joining, and the advertise address to save.
@@ -250,24 +252,29 @@ class Node:
             return self.identity.keys.pending_request()
 
     async def _wait_until_manager(self) -> None:
-        try:
-            async with asyncio.timeout(_JOIN_TIMEOUT_S):
-                await self._lifecycle.wait_until_running()
-        except TimeoutError:
+        if not await self._wait_for_start("manager", self._lifecycle.wait_until_running):
             raise errors.NodeError(
                 "This node has joined, but isn't a working manager yet: "
                 f"{self.identity.problem or 'no manager has let it in'}. It keeps trying. "
                 "See `swarmctl info`."
-            ) from None
+            )
 
-    async def wait_for_agent(self, timeout_s: float) -> None:
+    async def wait_for_agent(self) -> None:
         """Wait for the agent to connect, so that the user's next command can use this node.
 
         If the agent fails or is late, this still succeeds. `swarmctl info` shows the problem.
         """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._agent_connected_or_failed.wait()
+        await self._wait_for_start("agent", self._agent_connected_or_failed.wait)
+
+    async def _wait_for_start(self, part: str, wait: Callable[[], Awaitable[object]]) -> bool:
+        """Return False if the "manager" or the "agent" keeps failing to start, or hangs."""
+        for _ in range(_SLOW_MACHINE_FACTOR):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(wait(), _JOIN_TIMEOUT_S)
+                return True
+            if part in self.identity.problems:
+                break
+        return False
 
     async def _unlock_keys(self, unlock_key: str) -> None:
         identity = self.identity
@@ -298,11 +305,7 @@ class Node:
         await self._background.cancel()
         async with self._changing:
             self._check_leave(force=force)
-            if self.identity.is_locked:
-                # Tasks keep running while a node is locked, so start an agent to stop them.
-                state = self.identity.state
-                self.identity.set_identity(state, bootstrap.placeholder_identity(state))
-                self._start_agent()
+            self._start_agent_if_locked()
             await self._tear_down()
             self.identity.keys.remove()
             log.info("left the swarm")
@@ -365,21 +368,19 @@ class Node:
         if self._agent is not None:
             self._agent.change_settings(_settings_of_agent(config))
 
-    async def stop(self, *, is_restart: bool = False) -> None:
-        """Stop the agent and the manager. Tasks keep running.
-
-        With `is_restart`, first ask the managers not to replace the tasks for a while.
-        """
+    async def stop(self, how: Stop = Stop.SILENTLY) -> None:
+        """Stop the agent and the manager. `how` says what happens to the tasks."""
         self._is_stopping = True
         await cancel_and_wait(*self._requests)
         await self._background.cancel()
         async with self._changing:
             await self._background.cancel()
             self._sync_autolock()
-            # The manager must still run, because it may be the leader that stores the announcement.
-            if is_restart and self._agent is not None:
-                await self._agent.announce_restart()
-            await asyncio.gather(self._stop_agent(), self._lifecycle.stop())
+            if how is Stop.SHUTDOWN:
+                self._start_agent_if_locked()
+            # The manager stops last, because it may be the leader that stores the agent's news.
+            await self._stop_agent(how)
+            await self._lifecycle.stop()
 
     async def _start_member(self, state: StoredState, bundle: NodeBundle) -> None:
         self.identity.set_identity(state, bundle)
@@ -397,7 +398,7 @@ class Node:
         """Stop all tasks and delete all cluster state except the node's keys."""
         await self._background.cancel()
         # Stop the agent before the manager, which forwards the agent's final task statuses.
-        await self._stop_agent(stop_tasks=True)
+        await self._stop_agent(Stop.LEAVE)
         await self._lifecycle.stop()
         self._lifecycle.reset()
         await self._forget_cluster()
@@ -406,7 +407,7 @@ class Node:
         """Delete the cluster state in a thread.
 
         Deleting images can take minutes, and systemd's watchdog kills swarmd if the event loop
-        blocks for 30 seconds.
+        blocks for that long.
         """
         await asyncio.to_thread(self.identity.folder.forget_all)
         self.identity.forget_cluster()
@@ -439,10 +440,17 @@ class Node:
         self._agent = AgentProcess(settings, self._on_agent_event)
         self._agent.start()
 
-    async def _stop_agent(self, *, stop_tasks: bool = False) -> None:
+    def _start_agent_if_locked(self) -> None:
+        """Start an agent that can only stop tasks, which keep running while a node is locked."""
+        if self.identity.is_locked:
+            state = self.identity.state
+            self.identity.set_identity(state, bootstrap.placeholder_identity(state))
+            self._start_agent()
+
+    async def _stop_agent(self, how: Stop = Stop.SILENTLY) -> None:
         agent, self._agent = self._agent, None
         if agent is not None:
-            await agent.stop(stop_tasks=stop_tasks)
+            await agent.stop(how)
 
     def _send_managers(self) -> None:
         if self._agent is not None:

@@ -15,18 +15,16 @@ log = logging.getLogger(__name__)
 _PINGS_PER_PERIOD = 3
 # swarmd must not hang if systemd's notification queue is full.
 _SEND_TIMEOUT_S = 1.0
-# systemctl usually answers within 10 ms, and must not hold up swarmd's exit.
-_SYSTEMCTL_TIMEOUT_S = 2.0
 
 
 def is_machine_stopping() -> bool:
-    """Return True if systemd is shutting the machine down or rebooting it."""
-    command = ("systemctl", "is-system-running")
+    """Return True if systemd is shutting the machine down or rebooting it.
+
+    This sets no timeout, because systemd is busiest during a shutdown. systemctl has its own.
+    """
     try:
-        done = subprocess.run(
-            command, capture_output=True, timeout=_SYSTEMCTL_TIMEOUT_S, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired):
+        done = subprocess.run(("systemctl", "is-system-running"), capture_output=True, check=False)
+    except OSError:
         return False
     return done.stdout.strip() == b"stopping"
 
@@ -42,6 +40,7 @@ class Supervisor:
         self._address = environment.pop("NOTIFY_SOCKET", "")
         self.watchdog_s = _watchdog_s(environment)
         self._watching: asyncio.Task[None] | None = None
+        self._ping = ["WATCHDOG=1"]
         self._status: str | None = None
 
     def notify_ready(self, status: str) -> None:
@@ -64,7 +63,9 @@ class Supervisor:
             self.notify_ready(self._status)
 
     def notify_stopping(self) -> None:
-        self._sd_notify("STOPPING=1", "STATUS=stopping, tasks keep running")
+        """Make systemd wait for as long as the pings continue, because tasks may stop slowly."""
+        self._ping.append(f"EXTEND_TIMEOUT_USEC={self.watchdog_s * 1e6:.0f}")
+        self._sd_notify("STOPPING=1", "STATUS=stopping", *self._ping)
 
     def close(self) -> None:
         if self._watching is not None:
@@ -73,7 +74,7 @@ class Supervisor:
     async def _feed_watchdog(self) -> None:
         """Ping the watchdog regularly, so systemd restarts swarmd if the event loop hangs."""
         while True:
-            self._sd_notify("WATCHDOG=1")
+            self._sd_notify(*self._ping)
             await asyncio.sleep(self.watchdog_s / _PINGS_PER_PERIOD)
 
     def _sd_notify(self, *lines: str) -> None:

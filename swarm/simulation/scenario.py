@@ -56,6 +56,7 @@ FAULTS = {
     "short_outage": 2,
     "long_outage": 1,
     "announced_restart": 2,
+    "reboot": 2,
     "drop": 1,
     "delay": 1,
     "duplicate": 1,

@@ -152,6 +152,11 @@ class Agent:
             self._delivering = False
         self._set_timer()
 
+    def announce_restart(self, on_timeout: Callable[[], None]) -> None:
+        """Ask the managers for a grace period. The notice RestartAnnounced confirms it."""
+        self.deliver(events.AnnounceRestart())
+        self._loop.call_later(self._core.reaction_s, on_timeout)
+
     def watch_conditions(self) -> None:
         """Start to measure the node's condition. Call this after delivering `Loaded`."""
         self._spawn("vitals", "machine", self._vitals.watch_machine())

@@ -2,7 +2,7 @@
 
 The agent reads its configuration and then commands from stdin, and writes events to stdout, all as
 JSON lines. It logs to stderr. It exits when stdin closes, when its parent dies, or on SIGTERM.
-Tasks keep running unless it received the stop_all command.
+Tasks keep running unless it received the command stop_all or shut_down.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
+from swarm.worker.runtime.monitor.identity import boot_id, start_time
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 from swarm.worker.usage import UsageRecorder
@@ -170,7 +171,7 @@ class EventWriter:
             case Stopping(task_id, within_s):
                 self.write_event(event="stopping", task_id=task_id, within_s=within_s)
             case effects.RestartAnnounced():
-                self.write_event(event="restart_announced")
+                pass  # swarmd only waits for the agent to exit.
             case effects.AllStopped():
                 self.write_event(event="stopped")
 
@@ -202,6 +203,7 @@ class Process:
         self._old_kept_bytes = 0
         self._router: Router | None = None
         self._path_without_router = api.DataPath()
+        self._is_leaving = False
         self._has_left_cluster = False
 
     async def run(self, stdin: asyncio.StreamReader) -> None:
@@ -351,6 +353,7 @@ class Process:
                     description=description,
                     address=config.advertise_host,
                     grpc_ports=(config.node_port, port),
+                    boot=_identify_boot(),
                 )
             )
             agent.watch_conditions()
@@ -410,8 +413,13 @@ class Process:
 
     def _on_notice(self, report: NodeNotice) -> None:
         self._events.write_notice(report)
-        if isinstance(report, effects.AllStopped):
-            self._has_left_cluster = True
+        if isinstance(report, effects.AllStopped | effects.RestartAnnounced):
+            self._has_left_cluster = self._is_leaving
+            self._end.set()
+
+    def _end_unconfirmed(self) -> None:
+        if not self._end.is_set():
+            log.warning("The managers haven't confirmed the restart. They may replace the tasks.")
             self._end.set()
 
     async def _read_commands(self, stdin: asyncio.StreamReader) -> None:
@@ -431,9 +439,13 @@ class Process:
                 self._apply_settings(command["settings"])
             case "managers":
                 self._deliver_event(events.ManagersGiven(list(command["addresses"])))
-            case "announce_restart":
-                self._deliver_event(events.AnnounceRestart())
+            case "restart":
+                assert self._agent is not None
+                self._agent.announce_restart(self._end_unconfirmed)
+            case "shut_down":
+                self._deliver_event(events.ShutDown())
             case "stop_all":
+                self._is_leaving = True
                 self._deliver_event(events.StopAll())
             case "stop":
                 self._end.set()
@@ -499,6 +511,14 @@ def describe(config: Config, choice: Choice) -> api.NodeDescription:
             runtime_reason=_runtime_reason(config.runtime, choice),
         ),
     )
+
+
+def _identify_boot() -> str:
+    """Return a text that changes if the machine restarts, even if the machine is a container."""
+    try:
+        return f"{boot_id()} {start_time(1)}"
+    except OSError:  # /proc may hide the processes of other users.
+        return boot_id()
 
 
 def _node_role(bundle: NodeBundle) -> api.NodeRole.ValueType:

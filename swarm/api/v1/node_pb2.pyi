@@ -70,6 +70,8 @@ class _ConditionKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Conditi
     CONDITION_KIND_RUNTIME: _ConditionKind.ValueType  # 2
     CONDITION_KIND_NETWORK: _ConditionKind.ValueType  # 3
     CONDITION_KIND_CLOCK: _ConditionKind.ValueType  # 4
+    CONDITION_KIND_SHUTDOWN: _ConditionKind.ValueType  # 5
+    """The machine is shutting down. This is the only kind that evicts running tasks."""
 
 class ConditionKind(_ConditionKind, metaclass=_ConditionKindEnumTypeWrapper): ...
 
@@ -78,6 +80,8 @@ CONDITION_KIND_MEMORY: ConditionKind.ValueType  # 1
 CONDITION_KIND_RUNTIME: ConditionKind.ValueType  # 2
 CONDITION_KIND_NETWORK: ConditionKind.ValueType  # 3
 CONDITION_KIND_CLOCK: ConditionKind.ValueType  # 4
+CONDITION_KIND_SHUTDOWN: ConditionKind.ValueType  # 5
+"""The machine is shutting down. This is the only kind that evicts running tasks."""
 Global___ConditionKind: _TypeAlias = ConditionKind  # noqa: Y015
 
 class _ConditionEffect:
@@ -93,7 +97,7 @@ class _ConditionEffectEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Condi
     """The node gets no new tasks, and its tasks that haven't started are replaced."""
 
 class ConditionEffect(_ConditionEffect, metaclass=_ConditionEffectEnumTypeWrapper):
-    """What a condition means for the scheduler. Running tasks are never affected."""
+    """What a condition means for the scheduler."""
 
 CONDITION_EFFECT_NONE: ConditionEffect.ValueType  # 0
 CONDITION_EFFECT_AVOID: ConditionEffect.ValueType  # 1

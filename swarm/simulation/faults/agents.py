@@ -30,6 +30,7 @@ class AgentFaults:
             "short_outage": (2.0, self._stay_down_briefly),
             "long_outage": (5.0, self._stay_down_for_a_day),
             "announced_restart": (3.0, self._restart_swarmd),
+            "reboot": (3.0, self._reboot_machine),
         }
 
     def _pick_machine(self) -> Machine:
@@ -104,6 +105,23 @@ class AgentFaults:
         yield self._rng.choices((1.0, 8.0, RESTART_GRACE_S + 5.0), (4, 5, 1))[0]
         machine.start_manager()
         machine.start_agent()
+
+    def _reboot_machine(self) -> control.Steps:
+        """Shut a machine down and start it again. An impatient operator may cut its power."""
+        machine = self._pick_machine()
+        if not machine.powered or machine.agent.is_shutting_down:
+            return False
+        machine.agent.shut_down()
+        yield self._rng.uniform(0.0, 3.0)
+        self._maybe_restart_agent(machine)
+        for _ in range(self._rng.choice((0, 30, 30))):
+            if machine.agent.has_shut_down:
+                break
+            yield 0.5
+        machine.power_off()
+        yield self._rng.uniform(0.5, 3.0)
+        machine.power_on()
+        return True
 
     def _go_down(self, machine: Machine) -> control.Steps:
         """Have a node marked down immediately, while its containers keep running."""

@@ -76,3 +76,14 @@ def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
             "an agent gives only the host access that it allows",
             f"task {short_id(run.task_id)} gets {missing} on {name}",
         )
+
+
+def check_all_stopped(name: str, running_ids: list[str]) -> None:
+    if running_ids:
+        raise Violation("a shutdown stops every container", f"{name} still runs {running_ids[0]}")
+
+
+def check_not_complete(report: api.StatusReport, interrupted_ids: set[str]) -> None:
+    for update in report.updates:
+        if update.task_id in interrupted_ids and update.status.state == api.TASK_STATE_COMPLETE:
+            raise Violation("an interrupted task isn't done", f"task {update.task_id} is complete")

@@ -10,7 +10,14 @@ from swarm.model.containers import is_container
 from swarm.model.networks import ip_of
 from swarm.model.tasks import is_terminal
 from swarm.simulation.violation import Violation
-from swarm.simulation.world.agent_checks import check_allowed, check_given, check_held, check_row
+from swarm.simulation.world.agent_checks import (
+    check_all_stopped,
+    check_allowed,
+    check_given,
+    check_held,
+    check_not_complete,
+    check_row,
+)
 from swarm.simulation.world.containers import Containers
 from swarm.simulation.world.loop import Restartable
 from swarm.simulation.world.roots import can_verify
@@ -133,6 +140,10 @@ class AgentHost(Restartable):
         # The routes that the proxy and the DNS server have, and the proxy's ports by task ID.
         self.routes = RouteRows()
         self.listening: dict[str, list[api.PortEndpoint]] = {}
+        self.is_shutting_down = self.has_shut_down = False
+        self._boots = 0
+        # The tasks that exited with code 0 only because a shutdown sent them their stop signal.
+        self._interrupted_ids: set[str] = set()
         self.is_disk_full = False
         # The space on the disk while it is too full to create a container, and otherwise None.
         self.free_bytes: int | None = None
@@ -166,8 +177,11 @@ class AgentHost(Restartable):
                 certificate_role=self.machine.role,
                 description=description,
                 address=self.name,
+                boot=str(self._boots),
             )
         )
+        if self.is_shutting_down:
+            self.submit(events.ShutDown())
         if self.machine.router.machine_ports:
             self.call_later(0.01, self.machine.router.report_ports)
         self._measure_machine()
@@ -177,6 +191,15 @@ class AgentHost(Restartable):
         if not self._paused:
             self.submit(events.MachineMeasured([events.DiskUse("/", space, _PLENTY)], _PLENTY))
         self.call_later(_MEASURE_PERIOD_S, self._measure_machine)
+
+    def shut_down(self) -> None:
+        self.is_shutting_down = True
+        self.submit(events.ShutDown())
+
+    def cut_power(self) -> None:
+        self.crash()
+        self._boots += 1
+        self.is_shutting_down = self.has_shut_down = False
 
     def crash(self) -> None:
         """Kill the agent process, leaving its containers running."""
@@ -304,6 +327,7 @@ class AgentHost(Restartable):
             case effects.Connect(session, address):
                 self._open_stream(session, address)
             case effects.Send(session, message):
+                check_not_complete(message.statuses, self._interrupted_ids)
                 stream = self._streams.get(session)
                 if stream is not None:
                     stream.to_manager(message)
@@ -361,6 +385,9 @@ class AgentHost(Restartable):
                 self._closed_at[task_id] = self.machine.clock.monotonic(self.cluster.loop.now)
                 busy_s = self._rng.uniform(0.0, min(drain_s, 0.5))
                 self._submit_after(busy_s, events.PortsDrained(task_id))
+            case effects.AllStopped():
+                check_all_stopped(self.name, containers.running_ids())
+                self.has_shut_down = True
             case effects.RoleChanged(role):
                 self.machine.role_changed(role)
             case effects.RootsChanged():
@@ -463,7 +490,11 @@ class AgentHost(Restartable):
 
     def _finish_stop(self, epoch: int, task_id: str) -> None:
         """Make a container exit after its stop signal, even if the agent has since crashed."""
-        self.containers.end_container(task_id, 143)
+        containers = self.containers
+        task = self.core.tasks.get(task_id) if self.core and self.is_shutting_down else None
+        if task and containers.is_running(task_id) and not task.task.HasField("stop"):
+            self._interrupted_ids.add(task_id)
+        containers.end_container(task_id, 0 if task_id in self._interrupted_ids else 143)
         self.call_in_epoch(epoch, self.submit, events.Stopped(task_id))
 
     def _open_stream(self, session: int, address: str) -> None:

@@ -161,7 +161,7 @@ class Machine:
 
     def stop_tasks(self) -> None:
         """Kill the agent and all containers."""
-        self.agent.crash()
+        self.agent.cut_power()
         self.containers.power_cut()
         self.router.cut_power()
 

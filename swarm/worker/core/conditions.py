@@ -102,6 +102,10 @@ class Conditions:
         message = f"has a clock that is over {_CLOCK_OFFSET_MAX_S} s {side} a manager's"
         self._observe(kind, api.CONDITION_EFFECT_NONE, message if is_off else "", now)
 
+    def report_shutdown(self, now: float) -> None:
+        kind, block = api.CONDITION_KIND_SHUTDOWN, api.CONDITION_EFFECT_BLOCK
+        self._observe(kind, block, "is shutting down", now, is_urgent=True)
+
     def _effect_of(self, kind: _Kind) -> _Effect:
         return self._condition_by_kind.get(kind, api.NodeCondition()).effect
 

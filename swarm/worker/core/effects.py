@@ -334,7 +334,7 @@ class RestartAnnounced:
 
 @dataclass(frozen=True, slots=True)
 class AllStopped:
-    """The agent has removed all its tasks and deregistered, so the node can leave the cluster."""
+    """The agent has finished StopAll or ShutDown, and has deregistered."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,7 @@ class Loaded:
 
     `managers` are addresses from the configuration, which are tried along with the stored ones.
     `address` is the host at which other nodes reach this node. `grpc_ports` are the node's ports
-    with mutual TLS.
+    with mutual TLS. `boot` changes whenever the machine restarts.
     """
 
     rows: Sequence[Row]
@@ -40,6 +40,7 @@ class Loaded:
     description: api.NodeDescription
     address: str
     grpc_ports: Sequence[int] = ()
+    boot: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +195,11 @@ class RuntimeChecked:
 @dataclass(frozen=True, slots=True)
 class StopAll:
     """The node is leaving the cluster, so the agent must remove all tasks and deregister."""
+
+
+@dataclass(frozen=True, slots=True)
+class ShutDown:
+    """The machine is shutting down, so the agent must stop all containers and deregister."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -452,6 +458,7 @@ Event = (
     | MachineMeasured
     | RuntimeChecked
     | StopAll
+    | ShutDown
     | AnnounceRestart
     | Deregister
     | LogsEnded

@@ -17,6 +17,8 @@ from swarm.worker.core.outbox import Outbox
 
 # Each interval between heartbeats differs from the period by up to this fraction.
 _JITTER = 0.1
+# The lower limit allows for an election. Without a quorum, the whole time delays swarmd's exit.
+_REACTION_MIN_S, _REACTION_MAX_S = 2.0, 10.0
 
 
 class Rng(Protocol):
@@ -150,6 +152,11 @@ class Session:
     def heartbeat_gap_max_s(self) -> float:
         """The longest time between two heartbeats of any node."""
         return self._heartbeat_s * (1 + _JITTER)
+
+    @property
+    def reaction_s(self) -> float:
+        """How long to wait for the managers to act on news. Slow clusters get longer."""
+        return min(max(self._heartbeat_s, _REACTION_MIN_S), _REACTION_MAX_S) if self.is_up else 0.0
 
     def begin(self, loaded: events.Loaded, known: Iterable[str], now: float) -> None:
         """Schedule the first connection. `known` lists the stored manager addresses."""

@@ -37,6 +37,7 @@ from swarm.worker.core.session import (
     Subscribe,
     Unsubscribe,
 )
+from swarm.worker.core.shutdown import RESTARTED, SHUT_DOWN, Shutdown
 from swarm.worker.core.steps import Steps
 from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
@@ -48,6 +49,7 @@ TASK = "task"
 REVISION = "revision"
 MANAGERS = "managers"  # This database row holds the last known list of managers.
 MARKS = "marks"  # This database row says which of the node's volumes count (decision 80).
+BOOT = "boot"  # This database row names the boot in which the stored tasks were last seen.
 POSITION = "position"  # This database row holds the version of the last applied task assignments.
 
 
@@ -97,7 +99,11 @@ class AgentCore:
         self._found: dict[str, Found] | None = None
         self._has_all_assignments = False
         self._stopping_all = False
+        self._shutdown: Shutdown | None = None
         self._all_stopped = False
+        self._boot = b""
+        # Says why containers may have ended while no agent ran, if the machine was the cause.
+        self._interruption = ""
         self._retries = Retries(self._config.task.retry_min_s, self._config.task.retry_max_s)
         self._wakeups = Wakeups[str, float]()
         self._out: list[effects.Effect] = []
@@ -123,6 +129,11 @@ class AgentCore:
         return self._session.is_up
 
     @property
+    def reaction_s(self) -> float:
+        """How many seconds to wait for the managers after an announcement."""
+        return self._session.reaction_s
+
+    @property
     def position(self) -> tuple[int, int]:
         """The version of the last applied task assignments. Older versions are rejected."""
         return self._session.position
@@ -139,6 +150,7 @@ class AgentCore:
             self._retries.next_wakeup(),
             self._volumes.next_wakeup(),
             self._network.next_wakeup(),
+            self._shutdown.next_wakeup() if self._shutdown else None,
         )
         return min((at for at in times if at is not None), default=None)
 
@@ -154,6 +166,7 @@ class AgentCore:
         if self._volumes.changed or self._steps.changed:
             self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
+        self._interrupt_tasks(now, now_ns)
         self._serve_network(now, now_ns)
         self._admit_tasks(now, now_ns)
         self._flush_journal()
@@ -193,6 +206,9 @@ class AgentCore:
                 self._steps.record_wait(step_id, awaited)
             case events.StopAll():
                 self._stop_all(now, now_ns)
+            case events.ShutDown():
+                self._shutdown = Shutdown(now + self.reaction_s)
+                self._interruption = self._interruption or SHUT_DOWN
             case events.Deregister():
                 self._out += self._session.deregister()
             case (
@@ -237,6 +253,8 @@ class AgentCore:
                 conditions.ingest_network(network.fault, network.unreached_peers, now)
             case events.RuntimeChecked(error):
                 conditions.ingest_runtime(error, now)
+            case events.ShutDown():
+                conditions.report_shutdown(now)
             case events.Received(message=message) if message.sent_at_ns:
                 conditions.ingest_clock(now_ns - message.sent_at_ns, now)
             case _:
@@ -280,6 +298,7 @@ class AgentCore:
     def _on_loaded(self, loaded: events.Loaded, now: float) -> None:
         known: list[str] = []
         self._description = loaded.description
+        self._boot = loaded.boot.encode()
         self._network.load_rows(loaded)
         self._set_facts(loaded.description)
         tasks: list[api.Task] = []
@@ -294,6 +313,8 @@ class AgentCore:
                     known = [manager.address for manager in info.managers]
                 case "marks":
                     self._session.marks = api.VolumeMarks.FromString(row.value)
+                case "boot":
+                    self._interruption = RESTARTED if row.value != self._boot else ""
                 case "position":
                     position = api.Assignments.FromString(row.value)
                     self._session.position = (position.incarnation, position.store_version)
@@ -330,14 +351,15 @@ class AgentCore:
         self._found = {container.task_id: container for container in found}
         for task_id in list(self._tasks):
             self._match_container(task_id, now, now_ns)
+        # This is saved together with the statuses of the tasks that the last boot has ended.
+        self._journal.put(BOOT, "", self._boot)
         if self._has_all_assignments:
             self._remove_orphans(now, now_ns)
 
     def _match_container(self, task_id: str, now: float, now_ns: int) -> None:
         if self._found is not None:
-            self._step_task(
-                task_id, task_messages.Compared(self._found.pop(task_id, None)), now, now_ns
-            )
+            compared = task_messages.Compared(self._found.pop(task_id, None), self._interruption)
+            self._step_task(task_id, compared, now, now_ns)
 
     def _remove_orphans(self, now: float, now_ns: int) -> None:
         """Remove this node's containers that belong to no known task."""
@@ -559,7 +581,13 @@ class AgentCore:
             else:
                 self._out.append(output)
 
+    def _interrupt_tasks(self, now: float, now_ns: int) -> None:
+        for task_id in self._shutdown.find_due(self._tasks.values(), now) if self._shutdown else ():
+            self._step_task(task_id, task_messages.Interrupted(SHUT_DOWN), now, now_ns)
+
     def _admit_tasks(self, now: float, now_ns: int) -> None:
+        if self._shutdown:
+            return
         for task_id in self._writers.pop_free(self._tasks.values(), self._steps.held_volumes):
             self._limits["start"].enter(task_id)
         for limit in self._limits.values():
@@ -607,9 +635,11 @@ class AgentCore:
         self._network.withdraw_services()
 
     def _finish_stop_all(self) -> None:
-        if not self._stopping_all or self._all_stopped or self._tasks or self._found is None:
-            return
-        if not self._journal.is_clean:
+        if self._shutdown:
+            is_done = self._shutdown.is_done(self._tasks.values())
+        else:
+            is_done = self._stopping_all and not self._tasks
+        if not is_done or self._all_stopped or self._found is None or not self._journal.is_clean:
             return
         self._all_stopped = True
         self._out += self._session.deregister()

@@ -25,10 +25,11 @@ from enum import Enum
 
 from swarm import api
 from swarm.model import defaults
-from swarm.model.containers import is_container
+from swarm.model.containers import is_container, is_one_off
 from swarm.model.limits import GRACE_NS_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import predefined_network_of
+from swarm.model.tasks import is_desired_running
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.outside_writers import exclusive_data, why_waiting
@@ -142,6 +143,8 @@ class TaskStateMachine:
         self._health: HealthStatus | None = None
         # The failure to report if the agent itself decides to stop the task.
         self._fault: Failure | None = None
+        # Says how the task's machine has ended it. Its exit code then means nothing.
+        self._interruption = ""
         self._stop_began: float | None = None
         self._waits = False
         self._watches_health = False
@@ -176,6 +179,14 @@ class TaskStateMachine:
     def may_run(self) -> bool:
         """True if the task's container may be running, or may still start."""
         return self.phase not in _OVER
+
+    @property
+    def needs_machine(self) -> bool:
+        """True if the task has processes, or has mounts and links that a reboot would take away."""
+        # A user may have copied files into a container that was only created, so that one stays.
+        is_standalone = self.spec is not None and is_container(self.spec)
+        first = api.TASK_STATE_STARTING if is_standalone else api.TASK_STATE_PREPARING
+        return self.is_stopping or (self.may_run and self.status.state >= first)
 
     @property
     def can_be_attached(self) -> bool:
@@ -235,8 +246,10 @@ class TaskStateMachine:
             case task_messages.Discard():
                 if self.is_disposable:
                     self._queue_removal()
-            case task_messages.Compared(found):
-                self._compared(found, now_ns)
+            case task_messages.Compared(found, interruption):
+                self._compared(found, interruption, now_ns)
+            case task_messages.Interrupted(reason):
+                self._interruption = reason
             case task_messages.Connected(networks=networks):
                 self._networks = networks
             case task_messages.Admitted():
@@ -305,7 +318,7 @@ class TaskStateMachine:
         if changed:
             self._out.append(task_messages.SaveTask())
 
-    def _compared(self, found: Found | None, now_ns: int) -> None:
+    def _compared(self, found: Found | None, interruption: str, now_ns: int) -> None:
         if self.phase is not Phase.UNKNOWN:
             return
         state = self.status.state
@@ -315,18 +328,20 @@ class TaskStateMachine:
             if found is not None
             else self.status.HasField("container")
         )
-        if state >= api.TASK_STATE_COMPLETE and not (
-            found and found.state is ContainerState.RUNNING
-        ):
+        is_running = found is not None and found.state is ContainerState.RUNNING
+        if state >= api.TASK_STATE_COMPLETE and not is_running:
             self.phase = Phase.ENDED
             self.is_discarded = found is None
+        elif interruption and self.needs_machine and not is_running:
+            self.phase, self._interruption = Phase.ENDED, interruption
+            self._report_stop(now_ns, found.exit.exit_code if found and found.exit else None)
         elif found is None or (
             found.state is ContainerState.CREATED and state >= api.TASK_STATE_RUNNING
         ):
             self._missing(now_ns)
         elif found.state is ContainerState.CREATED:
             self.phase = Phase.CREATED if state >= api.TASK_STATE_READY else Phase.NEW
-        elif found.state is ContainerState.RUNNING and not self._is_ending:
+        elif is_running and not self._is_ending:
             self._runs_already = True
             self.phase = Phase.CREATED
         else:
@@ -341,7 +356,7 @@ class TaskStateMachine:
             return
         self.phase = Phase.ENDED
         if self._to_stop:
-            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", now_ns)
+            self._report_stop(now_ns)
         else:
             error = "task: its container was removed from this node"
             self._set_state(api.TASK_STATE_FAILED, self.status.message, now_ns, Failure(error))
@@ -430,7 +445,7 @@ class TaskStateMachine:
             return
         self._finish_step(Phase.ENDED)
         if self._to_stop:
-            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", now_ns)
+            self._report_stop(now_ns)
             return
         state = api.TASK_STATE_REJECTED if failed.refused else api.TASK_STATE_FAILED
         error = f"starting container failed: {failed.error}"
@@ -452,7 +467,7 @@ class TaskStateMachine:
         if self._fault:
             self._set_state(api.TASK_STATE_FAILED, "started", at_ns, self._fault, end.exit_code)
         elif self._to_stop:
-            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", at_ns, None, end.exit_code)
+            self._report_stop(at_ns, end.exit_code)
         elif end.exit_code == 0:
             self._set_state(api.TASK_STATE_COMPLETE, "finished", at_ns, None, 0)
         else:
@@ -514,7 +529,7 @@ class TaskStateMachine:
 
     @property
     def _to_stop(self) -> bool:
-        return self.withdrawn or self.task.desired_state >= api.TASK_STATE_SHUTDOWN
+        return self.withdrawn or bool(self._interruption) or not is_desired_running(self.task)
 
     @property
     def _is_ending(self) -> bool:
@@ -573,7 +588,7 @@ class TaskStateMachine:
         if self._runs_already:
             self._finish_step(Phase.UP)
             return
-        self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", now_ns)
+        self._report_stop(now_ns)
         if self.phase is not Phase.PREPARING:
             self._finish_step(Phase.ENDED)
         elif not self._cancelled:
@@ -673,6 +688,13 @@ class TaskStateMachine:
         self.phase = phase
         if limit is not None:
             self._out.append(task_messages.ReleaseLimit(limit))
+
+    def _report_stop(self, at_ns: int, exit_code: int | None = None) -> None:
+        """Report an end that wasn't the task's own, so that no restart policy applies to it."""
+        failure = Failure(self._interruption) if self._interruption else None
+        stays_stopped = failure and self.spec is not None and is_one_off(self.spec)
+        state = api.TASK_STATE_FAILED if stays_stopped else api.TASK_STATE_SHUTDOWN
+        self._set_state(state, "shutdown", at_ns, failure, exit_code)
 
     def _set_state(
         self,

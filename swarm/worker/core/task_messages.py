@@ -31,9 +31,20 @@ class Discard:
 
 @dataclass(frozen=True, slots=True)
 class Compared:
-    """The result of looking up the task's container. `found` is None if it doesn't exist."""
+    """The result of looking up the task's container. `found` is None if it doesn't exist.
+
+    If the container doesn't run, it may have ended with its machine. `interruption` then says how.
+    """
 
     found: Found | None
+    interruption: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Interrupted:
+    """The task must stop for this reason, although no manager has asked for that."""
+
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +71,16 @@ class Due:
 
 
 TaskInput = (
-    Assigned | Withdrawn | Discard | Compared | Connected | Admitted | TaskSaved | Due | TaskEvent
+    Assigned
+    | Withdrawn
+    | Discard
+    | Compared
+    | Interrupted
+    | Connected
+    | Admitted
+    | TaskSaved
+    | Due
+    | TaskEvent
 )
 
 

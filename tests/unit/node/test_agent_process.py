@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarm.node import agent_process
-from swarm.node.agent_process import AgentProcess
+from swarm.node.agent_process import AgentProcess, Stop
 from tests.support.waiting import WAIT_S
 
 
@@ -78,7 +78,7 @@ async def test_leave_stops_tasks_even_if_agent_is_down(tmp_path: Path) -> None:
         await _begun(tmp_path)
         await asyncio.sleep(0.1)
         (tmp_path / "mended").touch()
-        await agent.stop(stop_tasks=True)
+        await agent.stop(Stop.LEAVE)
     assert not (tmp_path / "task").exists()
 
 
@@ -91,12 +91,12 @@ async def test_leave_gives_tasks_their_grace_period(
     agent = AgentProcess({"state_dir": str(tmp_path)}, lambda _: None)
 
     def skip_margin_once_task_is_stopping() -> float:
-        return time.monotonic() + 2 * agent_process._STOP_TASKS_MARGIN_S * len(agent._tasks_end_at)
+        return time.monotonic() + 2 * agent_process._STOP_TIMEOUT_S * len(agent._tasks_end_at)
 
     agent.start()
     await _begun(tmp_path)
     monkeypatch.setattr(asyncio.get_running_loop(), "time", skip_margin_once_task_is_stopping)
-    await agent.stop(stop_tasks=True)
+    await agent.stop(Stop.LEAVE)
     assert not (tmp_path / "task").exists()
 
 
@@ -115,7 +115,7 @@ time.sleep(600)
 async def test_leave_does_not_wait_for_finished_tasks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(agent_process, "_STOP_TASKS_MARGIN_S", 0.2)
+    monkeypatch.setattr(agent_process, "_STOP_TIMEOUT_S", 0.2)
     monkeypatch.setattr(sys.modules[__name__], "_AGENT", _HANGING_AGENT)
     said = asyncio.Event()
 
@@ -127,4 +127,24 @@ async def test_leave_does_not_wait_for_finished_tasks(
     agent.start()
     async with asyncio.timeout(WAIT_S):
         await said.wait()
-        await agent.stop(stop_tasks=True)
+        await agent.stop(Stop.LEAVE)
+
+
+_RETRYING_AGENT = """
+import json, time
+while True:
+    print(json.dumps({"event": "stopping", "task_id": "t1", "within_s": 0.1}), flush=True)
+    time.sleep(0.01)
+"""
+
+
+@pytest.mark.usefixtures("_small_agent")
+async def test_stop_that_keeps_failing_blocks_no_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(agent_process, "_STOP_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(sys.modules[__name__], "_AGENT", _RETRYING_AGENT)
+    said = asyncio.Event()
+    agent = AgentProcess({}, lambda _: said.set())
+    agent.start()
+    async with asyncio.timeout(WAIT_S):
+        await said.wait()
+        await agent.stop(Stop.SHUTDOWN)

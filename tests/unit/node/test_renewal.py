@@ -10,6 +10,7 @@ import pytest
 from swarm import api
 from swarm.node import node as module
 from swarm.node.addresses import Addresses
+from swarm.node.agent_process import Stop
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import DaemonApi
 from swarm.node.errors import AddressError
@@ -273,10 +274,10 @@ async def test_leave_during_address_change_stops_tasks(
         def start(self) -> None:
             pass
 
-        async def stop(self, *, stop_tasks: bool) -> None:
-            stopping.put_nowait(stop_tasks)
+        async def stop(self, how: Stop) -> None:
+            stopping.put_nowait(how is Stop.LEAVE)
             await asyncio.sleep(0.05)
-            has_stopped_tasks.append(stop_tasks)
+            has_stopped_tasks.append(how is Stop.LEAVE)
 
     monkeypatch.setattr("swarm.node.addresses._outgoing_address", lambda _: outgoing[-1])
     monkeypatch.setattr(module, "_MAINTENANCE_S", 0.001)
@@ -300,7 +301,7 @@ class NoAgent:
     def start(self) -> None:
         pass
 
-    async def stop(self, *, stop_tasks: bool) -> None:
+    async def stop(self, how: Stop) -> None:
         pass
 
 

@@ -72,6 +72,11 @@ async def test_the_watchdog_is_fed_by_the_loop_once_it_is_ready(systemd: socket.
     time.sleep(0.1)  # noqa: ASYNC251 - a loop that hangs is what is meant
     assert is_silent(systemd)
     assert await heard(systemd) == ["WATCHDOG=1"]
+    while not is_silent(systemd):
+        pass
+    supervisor.notify_stopping()
+    for _ in range(2):
+        assert "EXTEND_TIMEOUT_USEC=30000" in await heard(systemd)
     supervisor.close()
 
 

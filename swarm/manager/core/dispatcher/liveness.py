@@ -29,9 +29,12 @@ PERIODS = 4.5
 # If most nodes go silent together, the leader's own network is probably at fault. Wait this many
 # extra heartbeat periods before marking them down.
 MASS_DOWN_PERIODS = 2
-# The timeout of a node that has just joined, or has announced a restart. Its agent needs a few
-# seconds to start on an idle machine, and several times as long on a busy one.
+# The timeout of a node that has announced a restart. Its agent needs a few seconds to start on an
+# idle machine, and several times as long on a busy one. A longer heartbeat period extends it.
 RESTART_GRACE_S = 30.0
+# Even an emulated machine starts its agent in this time. A new node always gets that long, because
+# it has no tasks that would wait.
+SLOW_START_S = 300.0
 # If a session ends sooner, its agent had given up on a busy manager and now pauses for long.
 _SESSION_MIN_S = 2.0
 
@@ -49,6 +52,12 @@ def heartbeat_period_ns(view: View, scale: Scale) -> int:
 def period_for_size_ns(view: View, scale: Scale) -> int:
     """Return the time in which the managers can hear from every node, in whole seconds."""
     return len(view.nodes()) // scale.nodes_per_heartbeat_s * NS_PER_SECOND
+
+
+def restart_grace_s(view: View) -> float:
+    """Return how long a restarting node keeps its tasks."""
+    slowdown = max(1.0, _configured_period_ns(view) / defaults.HEARTBEAT_PERIOD_NS)
+    return min(RESTART_GRACE_S * slowdown, SLOW_START_S)
 
 
 def _configured_period_ns(view: View) -> int:
@@ -123,6 +132,7 @@ class Liveness:
         self._quarantine = quarantine or Quarantine()
         self._scale = scale or Scale()
         self._period = self._configured_period = defaults.HEARTBEAT_PERIOD_NS / 1e9
+        self._restart_grace_s = RESTART_GRACE_S
         self._shift = 0.0
         self._nodes: dict[str, _Watched] = {}
         self._heap: list[tuple[float, str]] = []
@@ -232,6 +242,7 @@ class Liveness:
 
     def _set_period(self, view: View, now: float) -> None:
         self._configured_period = _configured_period_ns(view) / 1e9
+        self._restart_grace_s = restart_grace_s(view)
         period = heartbeat_period_ns(view, self._scale) / 1e9
         if period == self._period:
             return
@@ -274,7 +285,8 @@ class Liveness:
 
     def _deadline_of(self, node: _Watched) -> float:
         if node.starting:
-            deadline = node.last_seen - node.shift + max(self.timeout, RESTART_GRACE_S)
+            grace_s = self._restart_grace_s if node.restarting else SLOW_START_S
+            deadline = node.last_seen - node.shift + max(self.timeout, grace_s)
         else:
             after_session = node.disconnected_at + self._configured_period * PERIODS
             deadline = min(node.last_seen - node.shift + self.timeout, after_session)

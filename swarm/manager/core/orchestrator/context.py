@@ -18,7 +18,7 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.restart import FailureStreak, backoff_ns
 from swarm.model.settings import RESTART_MAX_DELAY
-from swarm.model.tasks import SlotKey
+from swarm.model.tasks import SlotKey, is_interrupted
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_withheld, last_started, writes_data
 
@@ -26,6 +26,8 @@ PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"
 # Large services are scanned in batches of this many tasks or replicas. A batch takes about 3 ms.
 SLICE = 500
+# Without any delay, a node that reports every new task as interrupted could flood the log.
+_INTERRUPTED_DELAY_MAX_NS = NS_PER_SECOND
 
 _NO_FAILURES = FailureStreak()
 _T = TypeVar("_T")
@@ -192,7 +194,8 @@ class PassContext:
     def restart_delay_ns(self, service: api.Service, task: api.Task, failures: int) -> int:
         """Return the delay before an ended task is replaced, after this many failures in a row."""
         spec = self.draft.spec(service.id, service.revision) or api.ServiceSpec()
-        return backoff_ns(self.restart_policy(task), failures, RESTART_MAX_DELAY.value_in(spec))
+        delay_ns = backoff_ns(self.restart_policy(task), failures, RESTART_MAX_DELAY.value_in(spec))
+        return min(delay_ns, _INTERRUPTED_DELAY_MAX_NS) if is_interrupted(task) else delay_ns
 
     def demand(self, service_id: str, revision: int) -> Demand:
         """Return the placement constraints and resource reservations of a service revision."""

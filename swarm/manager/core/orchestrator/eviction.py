@@ -13,9 +13,10 @@ from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import holds, records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.model.conditions import conditions_of, is_blocked
+from swarm.model.conditions import conditions_of, is_blocked, is_shutting_down
+from swarm.model.containers import is_one_off
 from swarm.model.networks import fixed_addresses_of
-from swarm.model.tasks import data_of, is_desired_running, is_terminal
+from swarm.model.tasks import data_of, has_process, is_desired_running, is_terminal
 from swarm.model.transfers import describe_transfer
 
 
@@ -25,6 +26,7 @@ class Eviction(Enum):
     NODE_DOWN = auto()
     NODE_DRAINED = auto()
     NODE_UNFIT = auto()
+    NODE_SHUTTING_DOWN = auto()
     NODE_BLOCKED = auto()
     NODE_OVERCOMMITTED = auto()
 
@@ -53,6 +55,8 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
         if missing := demand.access_missing_on(node):
             yield Eviction.NODE_UNFIT, f"assigned node no longer allows {missing}"
     if is_blocked(node):
+        if is_shutting_down(node):
+            yield Eviction.NODE_SHUTTING_DOWN, "its machine shut down"
         yield Eviction.NODE_BLOCKED, f"assigned node {conditions_of(node)[0].message}"
     if (info := nodes.get(node.id)) is not None and info.is_overcommitted:
         yield Eviction.NODE_OVERCOMMITTED, "assigned node no longer has room for it"
@@ -62,6 +66,9 @@ def _is_spared(ctx: PassContext, task: api.Task, kind: Eviction) -> bool:
     """Return True if this kind evicts only some of a node's tasks, and the task isn't one."""
     if kind is Eviction.NODE_DRAINED:
         return may_await_drain(ctx, task)
+    if kind is Eviction.NODE_SHUTTING_DOWN:
+        spec = ctx.draft.spec(task.service_id, task.revision)
+        return not has_process(task) or (spec is not None and is_one_off(spec))
     if kind is Eviction.NODE_BLOCKED:
         must_start = api.TASK_STATE_ASSIGNED <= task.status.state < api.TASK_STATE_STARTING
         # A container that was only created stays, because files may have been copied into it.

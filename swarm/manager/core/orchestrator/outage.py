@@ -20,7 +20,7 @@ from swarm.model.tasks import SlotKey, is_desired_running
 from swarm.model.units import NS_PER_SECOND
 
 # A node that returns has this long to report which of its tasks have ended. These tasks are then
-# replaced whatever their restart policy, because a reboot may have ended them with exit code 0.
+# replaced whatever their restart policy, because 0.2.0 reports a reboot as an ordinary exit.
 REPORT_WAIT_NS = 3 * NS_PER_SECOND
 
 

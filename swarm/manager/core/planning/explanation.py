@@ -17,7 +17,7 @@ from swarm.manager.core.attention.problems import (
     problems_of_service,
 )
 from swarm.manager.core.criteria import criteria_of, is_on_down_node
-from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
+from swarm.manager.core.dispatcher.liveness import restart_grace_s
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator import rebalance
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
@@ -64,10 +64,7 @@ _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
 _SLOTS_MAX = 20
 _CONDITIONS_MAX = 5
-_RESTARTING = (
-    f"swarmd is restarting there. The node keeps its tasks if it is back within "
-    f"{RESTART_GRACE_S:g} s."
-)
+_RESTARTING = "swarmd is restarting there. The node keeps its tasks if it is back within {:g} s."
 
 
 def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.ExplainResponse:
@@ -254,7 +251,7 @@ def _explain_node(view: View, node: api.Node) -> api.ExplainResponse:
 def _describe_outage(view: View, node: api.Node) -> str:
     """Say what happens to the tasks of a node that is restarting or down, or return ""."""
     if node.status.state == api.NODE_STATE_RESTARTING:
-        return _RESTARTING
+        return _RESTARTING.format(restart_grace_s(view))
     count = sum(_may_linger(view, task) for task in view.tasks_of_node(node.id))
     if not count:
         return ""
@@ -336,7 +333,7 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, 
             f"It is kept when the node returns{unless}."
         )
     if own.node.status.state == api.NODE_STATE_RESTARTING:
-        return _RESTARTING
+        return _RESTARTING.format(restart_grace_s(view))
     if (before := _still_stopping(view, task)) is not None:
         where = view.node(before.node_id)
         return (

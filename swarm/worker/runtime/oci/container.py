@@ -234,7 +234,8 @@ def _resolve_capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
         if name != "ALL" and name not in ours:
             raise RuntimeRefused(
                 f"The capability {name} is not available, because swarmd itself runs without "
-                "it on this node.",
+                "it on this node. Add it to CapabilityBoundingSet in swarmd's unit, or to the "
+                "container in which swarmd runs.",
                 "cap_add",
             )
     held = set(ours if "ALL" in added else DEFAULT_CAPABILITIES)

@@ -66,6 +66,7 @@ class World:
         self.outside_writer_by_volume: dict[str, str] = {}
         self.manager = ManagerSide()
         self.manager_up = True
+        self.boot = "first"
         self.health: dict[str, HealthStatus] = {}
         self.prepare_fails: dict[str, tuple[str, bool]] = {}
         self.start_fails: dict[str, tuple[object, ...]] = {}
@@ -100,6 +101,7 @@ class World:
                     hostname="host1", volumes=self.volumes.values(), data_path=self.data_path
                 ),
                 address="10.0.0.1",
+                boot=self.boot,
             )
         )
 

@@ -157,14 +157,14 @@ def test_notice_counts_nodes_that_are_about_to_time_out(leader):
 
 def test_new_nodes_that_start_slowly_cause_no_notice():
     leader = Leader(state=api.NODE_STATE_UNKNOWN)
-    report = leader.liveness.due_transitions(130.5)
+    report = leader.liveness.due_transitions(400.5)
     assert (report.notices, report.transitions) == ([], [])
 
 
-def test_new_node_has_as_long_to_start_as_a_restarting_one():
+def test_new_node_has_five_minutes_to_start():
     leader = Leader(state=api.NODE_STATE_UNKNOWN, names="e")
-    assert leader.due(129.9) == {}
-    assert leader.due(130.0) == {"e": (api.NODE_STATE_DOWN, SILENT)}
+    assert leader.due(399.9) == {}
+    assert leader.due(400.0) == {"e": (api.NODE_STATE_DOWN, SILENT)}
 
 
 def test_half_of_the_nodes_is_not_a_majority():

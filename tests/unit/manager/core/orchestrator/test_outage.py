@@ -9,6 +9,8 @@ from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.validate import node
+from swarm.model.containers import new_container_spec
+from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
 from tests.support.small_cluster import SmallCluster
 
@@ -217,3 +219,67 @@ def test_restarting_node_keeps_its_tasks_and_gets_no_others(cluster):
 def test_commands_wait_for_a_restarting_node(cluster):
     announce_restart(cluster, "a")
     assert why_no_node(list(cluster.store.nodes()), demand_of(pinned())) == ""
+
+
+def test_longer_heartbeat_gives_a_restart_more_time(cluster):
+    def slow_down(draft) -> None:
+        row = copy_with(draft.cluster())
+        row.spec.heartbeat_period_ns = 3 * 10**9
+        draft.replace(row)
+
+    cluster.propose(slow_down)
+    announce_restart(cluster, "a")
+    cluster.pass_time(85)
+    assert "back within 90 s" in explained(cluster, node="a").note
+
+
+def announce_shutdown(cluster, name: str) -> None:
+    condition = {"kind": api.CONDITION_KIND_SHUTDOWN, "effect": api.CONDITION_EFFECT_BLOCK}
+    cluster.change_node(name, lambda row: row.description.conditions.add(**condition))
+
+
+def test_other_nodes_take_over_from_a_shutdown(cluster):
+    cluster.create_service("web", cluster.spec(3))
+    cluster.create_service("agent", cluster.spec(None))
+    cluster.obey()
+    announce_shutdown(cluster, "a")
+    cluster.obey()
+    assert len(cluster.running("web")) == 3
+    assert "a" not in cluster.spread("web") | cluster.spread("agent")
+    assert {task.evicted for task in cluster.store.tasks_of_node("a")} == {"its machine shut down"}
+
+
+def test_shutdown_moves_no_container_without_restart(cluster):
+    cluster.create_service("db", new_container_spec())
+    cluster.obey()
+    (task,) = cluster.running("db")
+    announce_shutdown(cluster, task.node_id)
+    assert cluster.tasks("db") == [task]
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [{"condition": api.RESTART_CONDITION_NONE}, {"max_attempts": 1, "delay_ns": 3600 * 10**9}],
+)
+def test_no_restart_policy_applies_to_an_interruption(cluster, policy):
+    cluster.create_service("db", cluster.spec(restart=policy))
+    cluster.obey()
+    cluster.report(*cluster.running("db"), api.TASK_STATE_SHUTDOWN)
+    cluster.pass_time(2)
+    cluster.obey()
+    (task,) = cluster.running("db")
+    assert (task.failures, task.restarts_at_ns) == (0, [])
+
+
+def test_interruption_fails_no_update(cluster):
+    cluster.create_service("db", pinned())
+    cluster.obey()
+    spec = pinned("two")
+    spec.update.monitor_ns = 5 * 10**9
+    cluster.update_service("db", spec)
+    cluster.obey()
+    cluster.report(*cluster.running("db"), api.TASK_STATE_SHUTDOWN)
+    for _ in range(2):
+        cluster.pass_time(6)
+        cluster.obey()
+    assert cluster.store.service("db").update.state == api.UPDATE_STATE_COMPLETED
