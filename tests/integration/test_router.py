@@ -556,6 +556,20 @@ async def test_bridge_of_the_machine_keeps_passing_packets(site: Site) -> None:
     assert guest.take_call(site.client, "192.0.2.50") == CLIENT
 
 
+async def test_local_clients_are_served_without_an_agent(site: Site) -> None:
+    _, server = await site.start_pair(await site.add_node(), await site.add_node())
+    for node in site.nodes:
+        await node.router.close()
+        assert server.take_call(node.machine, node.address, 8080) == node.address
+        client = node.machine.open_socket(socket.SOCK_DGRAM)
+        client.sendto(b"x", (node.address, 8080))
+        server.udp.sendto(*server.udp.recvfrom(1))
+        assert client.recvfrom(1) == (b"x", (node.address, 8080))
+        own = node.machine.open_socket(socket.SOCK_DGRAM, 8080)
+        client.sendto(b"y", ("127.0.0.1", 8080))
+        assert own.recv(1) == b"y"
+
+
 async def test_listener_of_the_machine_wins_without_an_agent(site: Site) -> None:
     node = await site.add_node()
     _, server = await site.start_pair(node, node)

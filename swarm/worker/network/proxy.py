@@ -1,6 +1,6 @@
 """The ingress proxy, which forwards published ports to running tasks if the kernel doesn't.
 
-It serves the node's own processes, IPv6 clients, nodes without a router, and services whose tasks
+It serves clients on loopback, IPv6 clients, nodes without a router, and services whose tasks
 lack an address. Tasks see the proxy's address instead of the client's.
 
 Tasks are picked round-robin. If a task is unreachable, the next is tried before any data is sent.

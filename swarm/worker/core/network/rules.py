@@ -284,6 +284,16 @@ table {host_table(mark)} {{
     {is_published} {is_for_node} dnat ip to {router_address}
     {is_published_at} fib daddr type local dnat ip to {router_address}
   }}
+  # The machine's own clients use the router too, because the proxy ends with the agent.
+  chain in_from_machine {{
+    type nat hook output priority -100;
+    # Loopback addresses can't leave the machine's namespace (decision 89).
+    ip daddr 127.0.0.0/8 return
+    ip saddr 127.0.0.0/8 return
+    udp dport {tunnel_ports} return
+    {is_published} {is_for_node} dnat ip to {router_address}
+    {is_published_at} fib daddr type local dnat ip to {router_address}
+  }}
   chain out {{
     type nat hook postrouting priority srcnat;
     # Low source ports keep tasks from using up their node's rate in another node's `limit_callers`.
