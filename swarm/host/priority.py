@@ -2,12 +2,15 @@
 
 import logging
 import os
+import re
 from pathlib import Path
+
+from swarm.model.oom_scores import DAEMON_OOM_SCORE, compute_oom_score
 
 log = logging.getLogger(__name__)
 
 _NICE = -10
-_OOM_SCORE_ADJ = -500  # Docker's daemon has the same value.
+_OOM_SCORE = Path("/proc/self/oom_score_adj")
 _SESSION = Path("/proc/self/autogroup")
 
 
@@ -27,11 +30,17 @@ def prefer_this_session() -> None:
 
 def avoid_oom_killer() -> None:
     """Make the kernel kill tasks before this process and its children if memory runs out."""
-    score = Path("/proc/self/oom_score_adj")
     try:
-        score.write_text(str(min(_OOM_SCORE_ADJ, int(score.read_text()))))
+        _OOM_SCORE.write_text(str(min(DAEMON_OOM_SCORE, int(_OOM_SCORE.read_text()))))
     except OSError:
         log.debug("Can't lower the OOM score, so swarmd may be killed if tasks use up the memory.")
+
+
+def choose_oom_score(requested: int = 0, reserved_bytes: int = 0) -> int:
+    """Return the `oom_score_adj` of a task on this machine."""
+    totals_kib = re.findall(r"(?:Mem|Swap)Total: +(\d+)", Path("/proc/meminfo").read_text())
+    total_bytes = sum(map(int, totals_kib)) << 10
+    return compute_oom_score(requested, reserved_bytes, total_bytes, int(_OOM_SCORE.read_text()))
 
 
 def prefer_this_process() -> None:

@@ -10,6 +10,8 @@ from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 REPLICAS = 1
 STOP_GRACE_PERIOD_NS = 10 * NS_PER_SECOND
+LOG_BYTES_MAX = 10 * 1024 * 1024
+LOG_FILES_MAX = 3
 RESTART_DELAY_NS = 5 * NS_PER_SECOND
 # The update defaults also apply to rollbacks.
 UPDATE_MONITOR_NS = 5 * NS_PER_SECOND

@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 
 from swarm import api
+from swarm.host.priority import choose_oom_score
 from swarm.model.devices import parse_device, parse_gpus
 from swarm.model.security_options import parse_security_options
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
@@ -28,6 +29,7 @@ from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE, write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.oci import devices
+from swarm.worker.runtime.oci.cgroup import default_pids_limit
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
     Attachment,
@@ -474,7 +476,7 @@ def whole_spec(bound: Path) -> api.ServiceSpec:
     container.capability_drop.extend(("CAP_CHOWN", "CAP_KILL"))
     container.ulimits.add(name="nofile", soft=100, hard=200)
     container.sysctls["net.ipv4.ip_unprivileged_port_start"] = "999"
-    container.oom_score_adj = 321
+    container.oom_score_adj = 21
     limits = spec.task.resources.limits
     limits.memory_bytes, limits.nano_cpus = 64 << 20, 500_000_000
     spec.task.resources.pids_limit = 50
@@ -518,7 +520,7 @@ async def test_every_field_of_a_container_spec_reaches_the_container(
         "capabilities": CAPABILITIES,
         "nofile": "100:200",
         "sysctl": "999",
-        "oom": "321",
+        "oom": "921",
         "memory": str(64 << 20),
         "swap": str(SWAP_SHOWN),
         "cpu": "50000",
@@ -845,6 +847,26 @@ async def ran(runtime: Runtime, script: str, **options: object) -> tuple[int, st
     code = await process.wait()
     await process.close()
     return code, said.decode()
+
+
+async def test_container_is_kept_from_harming_its_neighbours(runtime: Runtime):
+    await runtime.probe()
+    script = "cat /proc/self/oom_score_adj >/new; mv /new /checked"
+    check = api.HealthCheck(test=("CMD-SHELL", script), interval_ns=10**8)
+    run = sh("t1", "sleep 600", health_check=check)
+    run.resources.reservations.memory_bytes = 1 << 29
+    await runtime.prepare(run)
+    started = await runtime.start("t1")
+    async for health in runtime.health("t1"):
+        if health.status is HealthStatus.HEALTHY:
+            break
+    _, scores = await ran(runtime, "cat /proc/1/oom_score_adj /proc/self/oom_score_adj /checked")
+    assert scores.split() == [str(choose_oom_score(0, 1 << 29))] * 3
+    _, pids = await ran(runtime, "cd /sys/fs/cgroup; cd pids 2>/dev/null; cat pids.max")
+    assert int(pids) == default_pids_limit()
+    if isinstance(runtime, DockerRuntime):
+        shown = await runtime.images.docker.containers.container(started.container_id).show()
+        assert shown["HostConfig"]["LogConfig"]["Config"].keys() == {"max-size", "max-file"}
 
 
 async def test_exec_runs_as_given_user_and_ends_on_close(runtime: Runtime):

@@ -293,6 +293,15 @@ async def test_tty_exec_and_stats(runtime: ProcessRuntime):
     assert stats.memory_bytes > 0
 
 
+async def test_task_and_exec_lose_the_oom_score_of_swarmd(runtime: ProcessRuntime):
+    await runtime.prepare(sh("t1", "cat /proc/self/oom_score_adj; read x", open_stdin=True))
+    await runtime.start("t1")
+    assert int(await first_line(runtime, "t1")) >= 900
+    process = await runtime.exec("t1", ExecOptions(("cat", "/proc/self/oom_score_adj")))
+    assert int(b"".join([line.data async for line in process.output()])) >= 900
+    await process.close()
+
+
 async def test_exec_with_a_terminal(runtime: ProcessRuntime):
     await runtime.prepare(sh("t1", "read x", open_stdin=True))
     await runtime.start("t1")

@@ -24,6 +24,7 @@ from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import room_bytes
+from swarm.model.oom_scores import HELPER_OOM_SCORE
 from swarm.worker.builds import step_runtime
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.runtime.measured import CGROUPS
@@ -44,7 +45,6 @@ _PROGRAMS = ("dockerd", "containerd")
 _IN_MEMORY = ("/run", "/tmp", "/storage/buildkit/executor")  # noqa: S108
 _CPU_SHARES = 256  # A task has 1024.
 _MEMORY_SHARE = 0.75  # A sandbox gets this share of the memory that is available at its start.
-_OOM_SCORE_ADJ = 1000  # The kernel kills a build before any task.
 _EMPTY_TIMEOUT_S = 10.0
 _EMPTY_POLL_S = 0.02
 _LOG_BYTES_MAX = 4096
@@ -251,7 +251,7 @@ def _sandbox_config(
 def _limited_config(container: api.ContainerSpec, host: HostSetup) -> dict[str, Any]:
     """Return a task's config.json, with the limits of a build."""
     run = TaskRun("build", "build", container)
-    container.oom_score_adj = _OOM_SCORE_ADJ
+    container.oom_score_adj = HELPER_OOM_SCORE
     if cgroup.has_controller("memory"):
         run.resources.limits.memory_bytes = int(_MEMORY_SHARE * _available_memory_bytes())
     config = runtime_config(run, {}, ContainerUser(0, 0, (), "/root"), host)

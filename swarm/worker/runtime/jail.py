@@ -17,6 +17,8 @@ import warnings
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
+from swarm.model.oom_scores import HELPER_OOM_SCORE
+
 # The helpers' exit codes tell their callers what went wrong.
 EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_NO_ROOM = 3, 4, 5
 
@@ -67,7 +69,7 @@ def run_helper(module: str) -> None:
             resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
         # Don't inherit swarmd's protection from the kernel's OOM killer.
         with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:  # noqa: PTH123
-            score.write("500")
+            score.write(str(HELPER_OOM_SCORE))
         # Looking up a user's name would make glibc load libraries. tarfile manages without.
         sys.modules.update(pwd=None, grp=None)  # pyright: ignore
         main = importlib.import_module(module).main

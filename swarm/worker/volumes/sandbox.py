@@ -23,6 +23,7 @@ from typing import NamedTuple
 from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
 from swarm.images.room import is_disk_full
+from swarm.model.oom_scores import HELPER_OOM_SCORE
 from swarm.model.units import blank_unprintable
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone
@@ -40,7 +41,7 @@ _NETWORK_SETTINGS = (
 _CAPABILITIES = ("CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "MKNOD", "SETFCAP")
 _LOW_PRIORITY = ("nice", "-n", "10", "ionice", "-t", "-c", "2", "-n", "7")
 # Programs don't inherit swarmd's protection from the kernel's OOM killer.
-_OOM_SCORE = ("choom", "-n", "500", "--")
+_OOM_SCORE = ("choom", "-n", str(HELPER_OOM_SCORE), "--")
 _DISK_POLL_S = 0.05  # A fast disk writes less than its reserve in this time.
 _LINE_BYTES_MAX = 16 << 20  # restic lists all backups in one line.
 _ERROR_LINES_MAX = 20

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from typing import Any
 
 from swarm import api
+from swarm.host.priority import choose_oom_score
 from swarm.model import defaults
 from swarm.model.devices import is_cdi_name
 from swarm.model.docker.codec import to_json
@@ -75,6 +76,9 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
         "Memory": resources.limits.memory_bytes,
         "MemoryReservation": resources.reservations.memory_bytes,
         "MemorySwap": run.memory_and_swap_bytes,
+        "OomScoreAdj": choose_oom_score(
+            run.container.oom_score_adj, run.resources.reservations.memory_bytes
+        ),
         "PidsLimit": resources.pids_limit,
         "ExtraHosts": [f"{name}:{address}" for name, address in run.host_entries],
         "NetworkMode": run.predefined_network,
@@ -102,6 +106,20 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
     if log.name or log.options:
         config["LogConfig"] = {"Type": log.name, "Config": dict(log.options)}
     return config
+
+
+def limit_log(wanted: api.LogDriver, default: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the part of a HostConfig that limits a log which would otherwise grow forever.
+
+    `default` is the LogConfig that Docker's own settings give to a container.
+    """
+    driver = wanted.name or default.get("Type")
+    inherited = default.get("Config") if driver == default.get("Type") else None
+    options: dict[str, str] = {**(inherited or {}), **wanted.options}
+    if driver != "json-file" or "max-size" in options:
+        return {}
+    limits = {"max-size": str(defaults.LOG_BYTES_MAX), "max-file": str(defaults.LOG_FILES_MAX)}
+    return {"LogConfig": {"Type": driver, "Config": limits | options}}
 
 
 def _device_to_json(device: api.Device) -> dict[str, Any]:

@@ -29,7 +29,7 @@ from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
-from swarm.worker.runtime.docker.container_config import VOLUMES_LABEL, container_config
+from swarm.worker.runtime.docker.container_config import VOLUMES_LABEL, container_config, limit_log
 from swarm.worker.runtime.docker.contents import DockerContents, request_engine
 from swarm.worker.runtime.docker.engine_networks import EngineNetworks
 from swarm.worker.runtime.docker.errors import (
@@ -106,6 +106,7 @@ class DockerRuntime(port.Runtime):
         self._check_lock_by_image = WeakValueDictionary[str, asyncio.Lock]()
         self._loading_builtin = asyncio.Lock()
         self._data_folders: Sequence[Path] = ()
+        self._default_log: Mapping[str, Any] = {}
         # Connections opened before a task starts, so that its first client misses no output.
         self._held: dict[str, DockerAttachment] = {}
         self._written_volumes_by_task: dict[str, Sequence[str]] = {}
@@ -261,6 +262,7 @@ class DockerRuntime(port.Runtime):
         # Docker's own list of mounts doesn't name the volumes of subpaths.
         written = writable_sources(run.container.mounts, api.MOUNT_TYPE_VOLUME)
         config["Labels"][VOLUMES_LABEL] = " ".join(written)
+        config["HostConfig"] |= limit_log(run.log_driver, self._default_log)
         if pids_limit := default_pids_limit():
             config["HostConfig"].setdefault("PidsLimit", pids_limit)
         return config
@@ -300,6 +302,9 @@ class DockerRuntime(port.Runtime):
             return
         self._container_ids[run.task_id] = container.id
         self._unstarted[run.task_id] = run.container.attach_first
+        if not self._default_log and "LogConfig" not in config["HostConfig"]:
+            # Docker shows its own log options only in a container. The first one is the probe.
+            self._default_log = (await container.show())["HostConfig"]["LogConfig"]
         await self._connect_container(run, container.id)
 
     async def _connect_container(self, run: port.TaskRun, container_id: str) -> None:

@@ -121,8 +121,8 @@ def _set_oom_score(adjustment: int) -> None:
         with open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
             file.write(str(adjustment))
     except OSError:
-        if not adjustment:
-            return  # The task keeps swarmd's higher score, as it has asked for none.
+        if adjustment >= 0:
+            return  # The task has asked for no protection, so it can run without this score.
         why = f"swarmd is not allowed to set an OOM score adjustment of {adjustment}"
         raise StartError(why) from None
 

@@ -7,12 +7,11 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 
 from swarm import api
+from swarm.model.defaults import LOG_BYTES_MAX, LOG_FILES_MAX
 from swarm.model.signals import signal_number
 from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 
-LOG_BYTES_MAX = 10 * 1024 * 1024
-LOG_FILES_MAX = 3
 # These options of Docker's drivers only change how lines are labelled, buffered or stored.
 _IGNORED_LOG_OPTIONS = {
     "compress", "env", "env-regex", "labels", "labels-regex", "max-buffer-size", "mode", "tag",

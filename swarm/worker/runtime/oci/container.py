@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
+from swarm.host.priority import choose_oom_score
 from swarm.model.host_access import DEFAULT_CAPABILITIES
 from swarm.model.volumes import format_tmpfs_options
 from swarm.worker.runtime.mounts import is_in_dev
@@ -186,7 +187,9 @@ def _process_config(
             }
             for limit in run.container.ulimits
         ],
-        "oomScoreAdj": run.container.oom_score_adj,
+        "oomScoreAdj": choose_oom_score(
+            run.container.oom_score_adj, run.resources.reservations.memory_bytes
+        ),
         "noNewPrivileges": run.container.privileges.no_new_privileges,
         # crun fails on an empty name if the machine has no AppArmor.
         **({"apparmorProfile": apparmor_profile} if apparmor_profile else {}),

@@ -24,6 +24,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, Self, TypedDict
 
 from swarm import api
+from swarm.host.priority import choose_oom_score
 from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
 from swarm.model.isolation import find_isolation_setting
 from swarm.model.networks import NONE
@@ -68,8 +69,9 @@ class User(NamedTuple):
 
 
 class _ExecContext(TypedDict):
-    """The environment, working directory and user for a command that is run in a task."""
+    """A command that is run in a task, with its environment, working directory and user."""
 
+    argv: tuple[str, ...]
     env: dict[str, str]
     cwd: str
     user: User | None
@@ -180,7 +182,6 @@ class ProcessRuntime(MonitoredRuntime):
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         return await SubprocessExec.start(
-            options.command,
             **self._exec_context(task_id, options),
             tty=options.tty,
             open_stdin=options.open_stdin,
@@ -192,7 +193,7 @@ class ProcessRuntime(MonitoredRuntime):
         return await self.exec(task_id, ExecOptions(command))
 
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
-        start_detached(options.command, **self._exec_context(task_id, options))
+        start_detached(**self._exec_context(task_id, options))
 
     async def contents(self, task_id: str) -> Contents:
         """Return the task's `Contents`. Tasks aren't isolated, so paths refer to host files."""
@@ -211,7 +212,9 @@ class ProcessRuntime(MonitoredRuntime):
         if options.user:
             user = _resolve_user(options.user)
         env = merge_env(launch["env"], options.env)
-        return _ExecContext(env=env, cwd=options.working_dir or launch["working_dir"], user=user)
+        cwd = options.working_dir or launch["working_dir"]
+        argv = _drop_oom_protection(options.command, env, cwd)
+        return _ExecContext(argv=argv, env=env, cwd=cwd, user=user)
 
 
 class ProcessImages(Images):
@@ -224,6 +227,20 @@ class ProcessImages(Images):
         raise RuntimeRefused(
             f"{archive.name} can't be loaded, because this node runs plain processes only."
         )
+
+
+def _drop_oom_protection(
+    argv: tuple[str, ...], env: Mapping[str, str], cwd: str
+) -> tuple[str, ...]:
+    """Wrap a command so that it doesn't inherit swarmd's OOM score.
+
+    A missing program isn't wrapped, so that its start still raises an error.
+    """
+    program = str(Path(cwd, argv[0])) if "/" in argv[0] else argv[0]
+    choom = shutil.which("choom")
+    if choom and shutil.which(program, path=env.get("PATH", os.defpath)):
+        return (choom, "-n", str(choose_oom_score()), "--", *argv)
+    return argv
 
 
 def _run_record(run: TaskRun) -> dict[str, Any]:
@@ -243,7 +260,9 @@ def _run_record(run: TaskRun) -> dict[str, Any]:
         "rlimits": [
             _parse_rlimit(limit.name, limit.soft, limit.hard) for limit in run.container.ulimits
         ],
-        "oom_score_adj": run.container.oom_score_adj,
+        "oom_score_adj": choose_oom_score(
+            run.container.oom_score_adj, run.resources.reservations.memory_bytes
+        ),
         "ports": [f"{port.target}/{port.protocol}" for port in run.ports],
     }
 

@@ -8,7 +8,7 @@ import pytest
 
 from swarm import api
 from swarm.model.devices import parse_device, parse_gpus
-from swarm.worker.runtime.docker.container_config import container_config
+from swarm.worker.runtime.docker.container_config import container_config, limit_log
 from swarm.worker.runtime.docker.errors import pull_error
 from swarm.worker.runtime.docker.logs import LogParser, unix_ns
 from swarm.worker.runtime.docker.state import parse_exit
@@ -221,3 +221,23 @@ def test_gpus_and_cdi_names_become_device_requests() -> None:
 def test_privileged_reaches_dockers_host_config() -> None:
     run = make_run("t1", "web", "a", privileged=True)
     assert container_config(run, Identity("c", "n"), [], "a")["HostConfig"]["Privileged"] is True
+
+
+LOG_LIMITS = {"max-size": "10485760", "max-file": "3"}
+
+
+@pytest.mark.parametrize(
+    ("wanted", "driver", "options", "expected"),
+    [
+        (api.LogDriver(), "json-file", None, LOG_LIMITS),
+        (api.LogDriver(), "json-file", {"max-size": "1g"}, None),
+        (api.LogDriver(), "journald", {}, None),
+        (api.LogDriver(name="none"), "json-file", {}, None),
+        (api.LogDriver(name="json-file"), "local", {"max-size": "1g"}, LOG_LIMITS),
+        (api.LogDriver(options={"max-size": "1g"}), "json-file", {}, None),
+        (api.LogDriver(options={"max-file": "9"}), "json-file", {}, LOG_LIMITS | {"max-file": "9"}),
+    ],
+)
+def test_log_is_limited_unless_the_user_chose_otherwise(wanted, driver, options, expected):
+    host = limit_log(wanted, {"Type": driver, "Config": options})
+    assert host.get("LogConfig", {}).get("Config") == expected

@@ -59,6 +59,7 @@ class Engine:
         return web.json_response(
             {
                 "Id": request.match_info["id"],
+                "HostConfig": {"LogConfig": {"Type": "json-file"}},
                 "State": {"Status": status, "Pid": 7, "StartedAt": "2026-01-01T00:00:00Z"},
                 "Config": {},
                 "NetworkSettings": {},
