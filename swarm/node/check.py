@@ -27,8 +27,9 @@ from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError
 from swarm.node.listeners import check_ports_free, listen_on
+from swarm.node.state import StateFolder
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
-from swarm.worker.runtime.select import choose_runtime, driver_class
+from swarm.worker.runtime.select import choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.programs import PACKAGE_BY_PROGRAM, locate_program
 from swarm.worker.volumes.sandbox import Sandbox
@@ -251,11 +252,13 @@ def _check_ports(config: NodeConfig) -> Finding:
 
 
 def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
-    """Run a test container with each runtime.
+    """Run a test container with each runtime that the node may use.
 
     The test uses the state folder for its files if that folder is writable.
     """
     folder = state_dir if os.access(state_dir, os.W_OK) else None
+    if folder and wanted == "auto":
+        wanted = find_kept_runtime(StateFolder(folder).worker / "runtime") or wanted
     works: list[str] = []
     for name in AUTOMATIC_DRIVERS if wanted == "auto" else (wanted,):
         version, reason = asyncio.run(_probe_runtime(name, folder))

@@ -36,7 +36,7 @@ from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.priority import prefer_this_process
 from swarm.host.signals import handle_signal
 from swarm.host.sockets.listener import allow_many_connections
-from swarm.images.layout import Layout, replace_file
+from swarm.images.layout import Layout
 from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
@@ -70,7 +70,14 @@ from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
 from swarm.worker.runtime.monitor.identity import boot_id, start_time
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
-from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
+from swarm.worker.runtime.select import (
+    Choice,
+    choose_runtime,
+    describe_unseen_volumes,
+    explain_choice,
+    find_kept_runtime,
+    remember_runtime,
+)
 from swarm.worker.usage import UsageRecorder
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.sizes import VolumeSizes
@@ -219,19 +226,22 @@ class Process:
     async def _run_with(self, database: Database, stdin: asyncio.StreamReader) -> None:
         state = Path(self._config.state_dir)
         layout = Layout(state / "images")
-        chosen = state / "runtime" / "chosen"
+        folder = state / "runtime"
+        kept = find_kept_runtime(folder, has_tasks=any(row.kind == TASK for row in database.load()))
         choice = await choose_runtime(
             self._config.runtime,
             RuntimeConfig(
-                state / "runtime",
+                folder,
                 self._identity,
                 is_local=self._config.is_local,
                 layout=layout,
                 serves_metrics=self._config.serves_metrics,
             ),
-            _runtime_with_tasks(database, chosen),
+            kept,
         )
-        remember_runtime(chosen, choice.runtime.name)
+        if warning := describe_unseen_volumes(folder, choice.runtime.name, kept):
+            self._on_notice(effects.Warn(warning))
+        remember_runtime(folder, choice.runtime.name)
         async with AsyncExitStack() as stack:
             stack.callback(self._events.close)
             await self._open_router(choice.runtime, stack)
@@ -466,28 +476,10 @@ class Process:
         self._report_description()
 
 
-def _runtime_with_tasks(database: Database, chosen: Path) -> str:
-    """Return the previously used runtime if the node still has tasks, otherwise ""."""
-    has_tasks = any(row.kind == TASK for row in database.load())
-    return chosen.read_text() if has_tasks and chosen.exists() else ""
-
-
-def remember_runtime(chosen: Path, name: str) -> None:
-    """Save the name of the chosen runtime atomically.
-
-    If the name were lost, the next agent might pick another runtime and report running tasks as
-    gone.
-    """
-    if chosen.exists() and chosen.read_text() == name:
-        return
-    chosen.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(chosen, name.encode())
-
-
 def _runtime_reason(asked_for: str, choice: Choice) -> str:
     """Return a one-line explanation of why this runtime was chosen."""
     if choice.stays:
-        return "this node already has tasks in it"
+        return "this node has used it before"
     if asked_for == "auto":
         return explain_choice(choice) or "the first choice"
     if choice.runtime.name == PROCESS_RUNTIME:

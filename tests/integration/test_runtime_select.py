@@ -35,13 +35,13 @@ async def test_auto_prefers_docker(tmp_path: Path, dockerd: Path):
 async def test_auto_stays_with_the_runtime_that_has_tasks(tmp_path: Path):
     """A different runtime would report the running tasks as lost."""
     engineless = config(tmp_path, docker_host=str(tmp_path / "none.sock"))
-    choice = await choose_runtime("auto", engineless, with_tasks="demo")
+    choice = await choose_runtime("auto", engineless, kept="demo")
     assert (choice.runtime.name, choice.stays) == ("demo", True)
     await choice.runtime.close()
-    with pytest.raises(RuntimeFailed, match=r"docker: .*none\.sock.* This node still has tasks"):
-        await choose_runtime("auto", engineless, with_tasks="docker")
+    with pytest.raises(RuntimeFailed, match=r"docker: .*none\.sock.* This node keeps its tasks"):
+        await choose_runtime("auto", engineless, kept="docker")
     with pytest.raises(RuntimeFailed, match="Start it with `--runtime process`"):
-        await choose_runtime("auto", engineless, with_tasks="process")
+        await choose_runtime("auto", engineless, kept="process")
 
 
 async def test_full_disk_keeps_the_runtime_that_has_tasks(
@@ -51,7 +51,7 @@ async def test_full_disk_keeps_the_runtime_that_has_tasks(
         raise RuntimeFailed("cannot create the container: No space left on device")
 
     monkeypatch.setattr(driver_class("oci"), "probe", probe)
-    choice = await choose_runtime("auto", config(tmp_path), with_tasks="oci")
+    choice = await choose_runtime("auto", config(tmp_path), kept="oci")
     assert choice.runtime.name == "oci"
     await choice.runtime.close()
 

@@ -163,7 +163,8 @@ def check_required(run: TaskRun, found: Iterable[api.NodeVolume]) -> None:
     for name in sorted(set(run.required_volumes) - {volume.name for volume in found}):
         raise RuntimeRefused(
             f"Volume {name} had data on this node, but is missing. Restore it, or start with an "
-            f"empty one with `swarmctl volume choose --node {node_id} {name}`.",
+            f"empty one with `swarmctl volume choose --node {node_id} {name}`. If you have changed "
+            "the node's runtime, the previous one still has the data.",
             "mounts",
         )
 

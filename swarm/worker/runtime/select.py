@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import pkgutil
 from dataclasses import dataclass
+from pathlib import Path
 
+from swarm.images.layout import replace_file
 from swarm.images.room import is_disk_full_error
 from swarm.model.reference import DEMO_NAME
 from swarm.model.runtimes import AUTOMATIC_DRIVERS, DRIVERS, RUNTIMES
 from swarm.worker.runtime.port import Runtime, RuntimeConfig, RuntimeFailed
+
+# This only reports a runtime that hangs. It never leads to another runtime.
+PROBE_TIMEOUT_S = 300.0
+_CHOSEN_FILE = "chosen"
+_OCI_VOLUMES = "oci/volumes"
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
     """The selected runtime, with one entry in `reasons` for each runtime that was skipped.
 
-    `stays` is True if no other runtime was tried because this one already has tasks.
+    `stays` is True if no other runtime was tried because the node has used this one before.
     """
 
     runtime: Runtime
@@ -38,38 +46,86 @@ def explain_choice(choice: Choice) -> str:
     return f"{why}, so {program} runs the containers"
 
 
-async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "") -> Choice:
+async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Choice:
     """Return the named runtime, or for "auto" the first one that works.
 
-    `with_tasks` names the runtime that already has tasks on this node. "auto" then tries only that
-    one, because any other would report the running tasks as lost. Raise RuntimeFailed if no runtime
-    works.
+    If `kept` names a runtime, "auto" tries only that one. Any other would find neither the node's
+    tasks nor its volumes. Raise RuntimeFailed if no runtime works.
     """
     if name not in RUNTIMES:
         raise RuntimeFailed(f'Unknown runtime "{name}". Use one of {", ".join(RUNTIMES)}.')
     reasons: list[str] = []
-    stays = name == "auto" and with_tasks in DRIVERS
-    if stays and with_tasks not in AUTOMATIC_DRIVERS:
+    stays = name == "auto" and kept in DRIVERS
+    if stays and kept not in AUTOMATIC_DRIVERS:
         raise RuntimeFailed(
-            f"This node still has tasks in the {with_tasks} runtime. Start it with `--runtime "
-            f"{with_tasks}`, and drain it before you change its runtime."
+            f"This node still has tasks in the {kept} runtime. Start it with `--runtime "
+            f"{kept}`, and drain it before you change its runtime."
         )
-    for candidate in (with_tasks,) if stays else AUTOMATIC_DRIVERS if name == "auto" else (name,):
+    for candidate in (kept,) if stays else AUTOMATIC_DRIVERS if name == "auto" else (name,):
         runtime = driver_class(candidate).from_config(config)
         try:
-            return Choice(runtime, reasons, await runtime.probe(), stays)
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                return Choice(runtime, reasons, await runtime.probe(), stays)
+        except TimeoutError:
+            await runtime.close()
+            raise RuntimeFailed(
+                f"{candidate}: no test task has run within {PROBE_TIMEOUT_S:g} s. Repair this "
+                "runtime, or choose another one with --runtime."
+            ) from None
         except RuntimeFailed as error:
-            if candidate == with_tasks and is_disk_full_error(str(error)):
+            if candidate == kept and is_disk_full_error(str(error)):
                 # Only a running agent can remove the task that has filled the disk.
                 return Choice(runtime, reasons, stays=stays)
             reasons.append(f"{candidate}: {error}")
         await runtime.close()
     if stays:
         raise RuntimeFailed(
-            f"{reasons[0]}. This node still has tasks in it, so repair it, or choose another "
-            "runtime with --runtime."
+            f"{reasons[0]}. This node keeps its tasks and volumes there. Repair this runtime, "
+            "or choose another one with --runtime."
         )
     raise RuntimeFailed("no runtime works on this node: " + "; ".join(reasons))
+
+
+def find_kept_runtime(folder: Path, *, has_tasks: bool = False) -> str:
+    """Return the runtime that the node must keep, or "". `folder` holds the runtimes' state.
+
+    A runtime without containers has no volumes, so it is kept only for its tasks.
+    """
+    name = _read_chosen(folder)
+    if name in DRIVERS and (has_tasks or driver_class(name).capabilities.runs_containers):
+        return name
+    # A node that has left its cluster has only its volumes.
+    return "oci" if _has_oci_volumes(folder) else ""
+
+
+def remember_runtime(folder: Path, name: str) -> None:
+    """Save the runtime's name atomically. An unchanged name needs no room on the disk."""
+    if _read_chosen(folder) != name:
+        folder.mkdir(parents=True, exist_ok=True)
+        replace_file(folder / _CHOSEN_FILE, name.encode())
+
+
+def describe_unseen_volumes(folder: Path, name: str, previous: str) -> str:
+    """Say where the volumes are that the runtime `name` doesn't see, or return ""."""
+    if name != "oci" and _has_oci_volumes(folder):
+        owner, volumes = "oci", f"the volumes in {folder / _OCI_VOLUMES}"
+    elif name != "docker" and previous == "docker":
+        owner, volumes = "docker", "Docker's volumes, which `docker volume ls` lists"
+    else:
+        return ""
+    return (
+        f"This node now uses the runtime {name}, so it doesn't see {volumes}. To use them again, "
+        f"start swarmd with `--runtime {owner}`."
+    )
+
+
+def _read_chosen(folder: Path) -> str:
+    chosen = folder / _CHOSEN_FILE
+    return chosen.read_text() if chosen.exists() else ""
+
+
+def _has_oci_volumes(folder: Path) -> bool:
+    return any(path.is_dir() for path in folder.glob(f"{_OCI_VOLUMES}/[!.]*"))
 
 
 def driver_class(name: str) -> type[Runtime]:

@@ -50,7 +50,6 @@ def test_port_is_open_only_on_its_address(lab: Lab, node: Node, mode: str) -> No
     for udp in (False, True):
         expected = Answer(task.id, outside.address)
         wait_for_router(Target(outside, SECOND_ADDRESS, 8080), expected, udp=udp)
-        # The proxy serves the node itself.
         own = [Target(node, SECOND_ADDRESS, 8080), Target(node, "127.0.0.1", 8081)]
         wait_until_balanced(own, [task], udp=udp)
 

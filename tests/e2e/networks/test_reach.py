@@ -54,9 +54,7 @@ def test_published_ports_balance_and_keep_client_address(lab: Lab) -> None:
 
         counts = Counter(answer.task_id for answer in answers)
         assert min(counts[task.id] for task in tasks) >= 60
-        # A client on the node's own machine is served by the proxy, which hides its address.
-        if lab.outside.machine is not node.machine:
-            assert {answer.client for answer in answers} == {lab.outside.address}
+        assert {answer.client for answer in answers} == {lab.outside.address}
 
 
 def test_one_client_port_reaches_a_task_through_all_nodes(lab: Lab) -> None:

@@ -14,7 +14,6 @@ from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, TaskRun
 
 PROBE_REFERENCE = "swarm/probe:latest"
-PROBE_TIMEOUT_S = 30.0
 LOAD_ADDRESS = 0x400000
 HEADERS_BYTES = 64 + 56
 

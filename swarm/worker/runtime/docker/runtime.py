@@ -27,7 +27,7 @@ from swarm.model.volumes import clean_path, writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS, count_health_check
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
-from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
+from swarm.worker.runtime.builtin_images.probe import ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
 from swarm.worker.runtime.docker.container_config import VOLUMES_LABEL, container_config, limit_log
 from swarm.worker.runtime.docker.contents import DockerContents, request_engine
@@ -175,17 +175,12 @@ class DockerRuntime(port.Runtime):
 
     async def probe(self) -> str:
         try:
-            async with asyncio.timeout(PROBE_TIMEOUT_S):
-                async with engine_errors("reach Docker"):
-                    version = await self._docker.version()
-                if version.get("Platform", {}).get("Name") == PLATFORM_NAME:
-                    raise port.RuntimeFailed("Docker's socket belongs to a swarmd, not to Docker")
-                task_id = f"probe-{self._identity.node_id}-{os.getpid()}"
-                await run_probe(self, task_id, await ensure_probe_image(self.images, self._scratch))
-        except TimeoutError:
-            raise port.RuntimeFailed(
-                f"Docker did not start a container within {PROBE_TIMEOUT_S:g} s"
-            ) from None
+            async with engine_errors("reach Docker"):
+                version = await self._docker.version()
+            if version.get("Platform", {}).get("Name") == PLATFORM_NAME:
+                raise port.RuntimeFailed("Docker's socket belongs to a swarmd, not to Docker")
+            task_id = f"probe-{self._identity.node_id}-{os.getpid()}"
+            await run_probe(self, task_id, await ensure_probe_image(self.images, self._scratch))
         except (port.RuntimeRefused, OSError) as error:
             raise port.RuntimeFailed(str(error)) from None
         return f"{version.get('Version', '')} (API {version.get('ApiVersion')})"

@@ -23,7 +23,7 @@ from swarm.model.reference import is_demo
 from swarm.model.volumes import writable_sources
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
-from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
+from swarm.worker.runtime.builtin_images.probe import ensure_probe_image, run_probe
 from swarm.worker.runtime.measured import measure_container
 from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.monitored.contents import LocalContents
@@ -146,14 +146,11 @@ class OciRuntime(MonitoredRuntime):
                 continue
             self._program = program
             try:
-                async with asyncio.timeout(PROBE_TIMEOUT_S):
-                    spec = await ensure_probe_image(self._images, self._directory)
-                    await run_probe(self, f"probe{os.getpid()}", spec)
-                    # A node without tasks needs no spawner. The first task starts a new one.
-                    await self._spawner.close()
-                    return await self._read_version()
-            except TimeoutError:
-                reasons.append(f"{program} did not start a container within {PROBE_TIMEOUT_S:g} s")
+                spec = await ensure_probe_image(self._images, self._directory)
+                await run_probe(self, f"probe{os.getpid()}", spec)
+                # A node without tasks needs no spawner. The first task starts a new one.
+                await self._spawner.close()
+                return await self._read_version()
             except (RuntimeRefused, RuntimeFailed, OSError) as error:
                 reasons.append(f"{program}: {error}")
         raise RuntimeFailed(" and ".join(reasons))

@@ -30,7 +30,7 @@ from swarm.model.isolation import find_isolation_setting
 from swarm.model.networks import NONE
 from swarm.model.reference import is_demo
 from swarm.model.runtimes import PROCESS_RUNTIME
-from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
+from swarm.worker.runtime.builtin_images.probe import run_probe
 from swarm.worker.runtime.measured import measure_processes
 from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options
@@ -98,8 +98,7 @@ class ProcessRuntime(MonitoredRuntime):
     async def probe(self) -> str:
         spec = api.ContainerSpec(command=(sys.executable, "-I", "-S", "-c", ""))
         try:
-            async with asyncio.timeout(PROBE_TIMEOUT_S):
-                await run_probe(self, f"probe{os.getpid()}", spec)
+            await run_probe(self, f"probe{os.getpid()}", spec)
         except (RuntimeRefused, RuntimeFailed, OSError) as error:
             raise RuntimeFailed(f"cannot start a process: {error}") from None
         return ""
