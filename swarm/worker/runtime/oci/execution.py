@@ -75,13 +75,24 @@ class Container:
     directory: Path
     groups: tuple[str, ...]
 
+    def read_process(self) -> dict[str, Any]:
+        """Return the OCI configuration of the main process."""
+        return json.loads((self.directory / "config.json").read_text())["process"]
+
+    def wrap_program(self) -> tuple[str, ...]:
+        """Return `program` with the task's OOM score, because `crun exec` passes on its own."""
+        script = 'echo "$0" 2>/dev/null >/proc/self/oom_score_adj; exec "$@"'
+        return ("/bin/sh", "-c", script, str(self.read_process()["oomScoreAdj"]), *self.program)
+
 
 async def start_check(container: Container, command: Sequence[str]) -> SubprocessExec:
     """Start a health check command with the same settings as the task's main process.
 
     A failure to start appears in the command's output and exit code.
     """
-    return await _spawn([*container.program, "exec", container.task_id, *command], ExecOptions(()))
+    return await _spawn(
+        [*container.wrap_program(), "exec", container.task_id, *command], ExecOptions(())
+    )
 
 
 async def start_exec(container: Container, options: ExecOptions) -> SubprocessExec:
@@ -145,10 +156,16 @@ class _ExecFiles:
         return self.folder / "begun"
 
     def runc_argv(self, *flags: str) -> tuple[str, ...]:
-        program, *own = self.container.program
         process = ("--process", str(self.folder / "process.json"))
         log = ("--log", str(self.folder / "log"))
-        return (program, *log, *own, "exec", *process, *flags, self.container.task_id)
+        return (
+            *self.container.wrap_program(),
+            *log,
+            "exec",
+            *process,
+            *flags,
+            self.container.task_id,
+        )
 
     def read_error(self) -> RuntimeFailed:
         try:
@@ -177,7 +194,7 @@ def _process_config(container: Container, options: ExecOptions) -> dict[str, Any
     and capabilities.
     """
     directory = container.directory
-    process: dict[str, Any] = json.loads((directory / "config.json").read_text())["process"]
+    process = container.read_process()
     own: list[str] = process["env"]
     if options.user:
         root = directory / "rootfs"
