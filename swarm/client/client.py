@@ -20,21 +20,19 @@ from swarm.client.contexts import choose_name, find_managers, save_root
 from swarm.client.endpoints import Endpoint
 from swarm.client.errors import SwarmError
 from swarm.model.acting import claimed_name
-from swarm.model.limits import REPOSITORY_WORK_S_MAX
+from swarm.model.limits import HANG_TIMEOUT_S, REPOSITORY_WORK_S_MAX
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
 
-# Starting a manager can be slow, because it must first load or catch up with the Raft log.
-_START_TIMEOUT_S = 120.0
+# swarmd waits for its manager and then for its agent. It knows why they fail, so it must end first.
+_START_TIMEOUT_S = 3 * HANG_TIMEOUT_S
 # Leaving the cluster can take a long time, because each task gets its full stop grace period.
 _LEAVE_TIMEOUT_S = 24 * 3600.0
 # A backup can hold many gigabytes of images.
 _RESTORE_TIMEOUT_S = 24 * 3600.0
 _LOAD_TIMEOUT_S = 3600.0
 _SEND_TIMEOUT_S = 60.0
-# A new node is ready once its agent has started a test container, which takes about a second.
-_READY_TIMEOUT_S = 20.0
 _READY_POLL_S = 0.05
 
 
@@ -630,11 +628,11 @@ class Daemon(_Calls):
         return self._connection.call_once(lambda s: s.daemon.Init(request, timeout_s))
 
     def await_ready(self, node_id: str) -> None:
-        """Wait briefly until a new manager's node can take tasks, or until it reports a problem.
+        """Wait until a new manager's node can take tasks, or until it reports a problem.
 
         This never raises an error, because the cluster exists anyway.
         """
-        deadline = time.monotonic() + _READY_TIMEOUT_S
+        deadline = time.monotonic() + HANG_TIMEOUT_S
         nodes = Nodes(self._connection, "Node")
         with suppress(SwarmError):
             while nodes.get(node_id).node.status.state != api.NODE_STATE_READY:

@@ -20,6 +20,7 @@ from swarm.local import addresses, members, partition, processes, record, tasks
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
 from swarm.model.docker.access import Access
+from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.model.units import format_count
 from swarm.node.addresses import METRICS_PORT
@@ -31,8 +32,6 @@ from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 
 Say = Callable[[str], None]
 
-_DAEMON_TIMEOUT_S = 30.0
-_READY_TIMEOUT_S = 90.0
 _SOCKET_BYTES_MAX = 100
 _SOCKET = "swarmd.sock"
 _PROBE = "probe"
@@ -99,11 +98,11 @@ def _start_cluster(
         claim.free_ports()
         for node in cluster.nodes:
             processes.start(node, cluster)
-        members.wait_for_daemons(cluster.nodes, _DAEMON_TIMEOUT_S)
+        members.wait_for_daemons(cluster.nodes, HANG_TIMEOUT_S)
         members.form_cluster(cluster)
     finally:
         claim.release()
-    members.wait_ready(cluster, [node.name for node in cluster.nodes], _READY_TIMEOUT_S)
+    members.wait_ready(cluster, [node.name for node in cluster.nodes], HANG_TIMEOUT_S)
     if reason := members.find_network_fault(cluster):
         say(f"The nodes can't run tasks that need a network, because {reason}.")
     cluster = replace(cluster, complete=True)
@@ -243,10 +242,10 @@ def start(cluster: LocalCluster, names: Sequence[str]) -> list[str]:
     stopped = [node for node in nodes if processes.find_daemon(node) is None]
     for node in stopped:
         processes.start(node, cluster)
-    members.wait_for_daemons(stopped, _DAEMON_TIMEOUT_S)
+    members.wait_for_daemons(stopped, HANG_TIMEOUT_S)
     running = [node for node in cluster.managers if processes.find_daemon(node) is not None]
     if stopped and 2 * len(running) > len(cluster.managers):
-        members.wait_ready(cluster, [node.name for node in stopped], _READY_TIMEOUT_S)
+        members.wait_ready(cluster, [node.name for node in stopped], HANG_TIMEOUT_S)
     return [node.name for node in stopped]
 
 

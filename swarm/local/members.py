@@ -16,7 +16,6 @@ from swarm.model.networks import FAULTY_FALLBACKS
 
 _POLL_S = 0.05
 _INFO_TIMEOUT_S = 2.0
-_JOIN_TIMEOUT_S = 60.0
 _ENDING_S = 0.5
 
 
@@ -73,7 +72,7 @@ def form_cluster(cluster: LocalCluster) -> None:
 def _init_and_join(cluster: LocalCluster) -> None:
     first, *others = cluster.nodes
     with Client(parse_endpoints([f"unix://{first.socket}"])) as client:
-        made = client.daemon.init(api.InitRequest(), timeout_s=_JOIN_TIMEOUT_S)
+        made = client.daemon.init(api.InitRequest())
     tokens = {MANAGER: made.manager_token}
 
     def join(node: LocalNode) -> None:
@@ -81,7 +80,7 @@ def _init_and_join(cluster: LocalCluster) -> None:
             token=tokens.get(node.role, made.worker_token), remote_addresses=[made.join_address]
         )
         with Client(parse_endpoints([f"unix://{node.socket}"])) as client:
-            client.daemon.join(request, timeout_s=_JOIN_TIMEOUT_S)
+            client.daemon.join(request)
 
     with ThreadPoolExecutor(max(1, len(others))) as threads:
         list(threads.map(join, others))

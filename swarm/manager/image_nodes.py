@@ -18,7 +18,7 @@ from swarm.manager.agents import Agents
 from swarm.manager.core.dispatcher.image_peers import ImagePeers
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
-from swarm.model.limits import FROM_NODE
+from swarm.model.limits import FROM_NODE, HANG_TIMEOUT_S
 from swarm.model.message_limits import clamp_message
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import issue_ticket
@@ -37,7 +37,7 @@ class Answering(Protocol):
 
 
 # Calls to agents time out quickly because a user is waiting. Slow nodes finish in the background.
-_AGENT_START_S = 10.0
+_AGENT_CONNECT_S = 10.0
 _AGENT_RETRY_S = 0.1
 _PRUNE_S = 15.0
 # The agent has its own, shorter timeout for registries. This one applies only if the agent hangs.
@@ -75,7 +75,14 @@ class Upload(Generic[Request]):
 
 
 class ImageNodes:
-    def __init__(self, manager: Manager, agents: Agents, bundle: Callable[[], NodeBundle]) -> None:
+    def __init__(
+        self,
+        manager: Manager,
+        agents: Agents,
+        bundle: Callable[[], NodeBundle],
+        is_agent_starting: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_agent_starting = is_agent_starting
         self._manager = manager
         self._agents = agents
         self._bundle = bundle
@@ -99,8 +106,9 @@ class ImageNodes:
 
         A restarted agent may have another port. The store has the old one until it registers.
         """
-        deadline = asyncio.get_running_loop().time() + _AGENT_START_S
-        while asyncio.get_running_loop().time() < deadline:
+        clock = asyncio.get_running_loop().time
+        deadline, hung_at = clock() + _AGENT_CONNECT_S, clock() + HANG_TIMEOUT_S
+        while clock() < min(deadline, hung_at):
             node = self._manager.store.node(self.own_node_id) or api.Node()
             if address := node.description.images.address:
                 async with self._agents.open_channel(address, node.id) as channel:
@@ -108,6 +116,8 @@ class ImageNodes:
                         yield channel
                         return
             await asyncio.sleep(_AGENT_RETRY_S)
+            if self._is_agent_starting():
+                deadline = clock() + _AGENT_CONNECT_S
         raise Unavailable("this node isn't ready to copy images yet")
 
     @asynccontextmanager

@@ -280,6 +280,9 @@ VOLUME_TARGET_MAX = 200
 IMAGES_PER_ARCHIVE_MAX = 1_000
 # The leader compares each name that a load or a build gives with the images of all services.
 IMAGE_NAMES_MAX = 1_000
+# Work that shows no progress and no failure counts as hung after this time. A slow machine can
+# need a minute to start one Python process (decision 89).
+HANG_TIMEOUT_S = 300.0
 # An image can make runc wait forever, and only a few containers start at the same time.
 CONTAINER_START_S_MAX = 60
 # swarm.snapshot.before may write a large dump, but must not block the later backups forever.

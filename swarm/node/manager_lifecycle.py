@@ -71,6 +71,7 @@ class ManagerLifecycle:
         self._state_changed = asyncio.Event()
         # The node's API, which remote administrators can call. Set it before starting the manager.
         self.daemon_api: DaemonServicer | None = None
+        self.is_agent_starting: Callable[[], bool] = lambda: False
         self._start_task: asyncio.Task[None] | None = None
         # The background task that is shutting down the previous manager server.
         self._stop_task: asyncio.Task[None] | None = None
@@ -167,6 +168,7 @@ class ManagerLifecycle:
                 lambda: identity.bundle,
                 lambda removal: self._on_removed(server, removal),
                 self.daemon_api,
+                self.is_agent_starting,
             )
         except UnknownOperation as error:
             message = f"{identity.folder.raft} can't be used, and was not changed. {error}"

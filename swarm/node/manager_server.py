@@ -82,6 +82,7 @@ class ManagerServer:
         bundle: Callable[[], NodeBundle],
         stopped: Callable[[RemovedFromCluster], None],
         daemon: DaemonServicer | None = None,
+        is_agent_starting: Callable[[], bool] = lambda: False,
     ) -> None:
         self._addresses = addresses
         self._daemon = daemon
@@ -108,7 +109,7 @@ class ManagerServer:
         agents = Agents(self.manager, self._open_node_channel)
         usages = Usages(agents)
         self.manager.sample_load = usages.sample_load
-        self._image_nodes = ImageNodes(self.manager, agents, self._bundle)
+        self._image_nodes = ImageNodes(self.manager, agents, self._bundle, is_agent_starting)
         self._background = Background()
         rehearsals = Rehearsals(self.manager)
         problems = ProblemMonitor(self.manager, rehearsals, self._background)

@@ -68,6 +68,7 @@ class Node:
         )
         self._agent: AgentProcess | None = None
         self._agent_connected_or_failed = asyncio.Event()
+        self._lifecycle.is_agent_starting = lambda: not self._agent_connected_or_failed.is_set()
         self._requests: set[asyncio.Task[None]] = set()
         self._is_stopping = False
         self._announced_root_ids: list[str] = []

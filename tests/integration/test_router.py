@@ -869,6 +869,23 @@ def find_dns_server(node: Node) -> ProcessId:
     return ProcessId(*json.loads(node.router.names.dns_pid_file.read_text()))
 
 
+async def test_dns_server_gets_time_to_start(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarm.worker.network.dns_process.FLUSH_TIMEOUT_S", 0)
+    node, marker = await site.add_node(), tmp_path / "agent.db"
+    task = await site.add_task(node, "10.0.1.11")
+    await site.converge()
+    marker.touch()
+    names = feed_names(node, marker, "web")
+    # This row doesn't fit into the socket's buffer.
+    large = api.Network(id="large", spec={"annotations": {"labels": {"text": "x" * (1 << 20)}}})
+    names.apply_changes(RouteChanges(networks={"large": large}))
+    await asyncio.to_thread(until, node.router.names.dns_pid_file.exists)
+    await names.close()
+    assert resolves(task, "web")
+
+
 async def test_names_resolve_while_agents_come_and_go(site: Site, tmp_path: Path) -> None:
     node, marker = await site.add_node(), tmp_path / "agent.db"
     task = await site.add_task(node, "10.0.1.11")

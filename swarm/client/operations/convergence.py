@@ -25,6 +25,7 @@ from swarm.client.operations.service_states import (
     watch_changes,
 )
 from swarm.model import defaults
+from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import is_terminal, task_name
 from swarm.model.updates import is_rolling_back
@@ -32,8 +33,6 @@ from swarm.model.updates import is_rolling_back
 # A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
 QUICK_VERIFY_S = 2.0
 _LOG_LINES = 10
-# Seconds to wait for removed tasks to disappear, on top of their stop grace period.
-_TASKS_GONE_S = 30.0
 
 
 def wait_for_service(
@@ -176,7 +175,7 @@ def wait_for_removal(client: Client, service_ids: Sequence[str]) -> None:
             if not left:
                 break
             grace_s = max(defaults.stop_grace_s(view.spec) for view in left)
-            if time.monotonic() - started >= _TASKS_GONE_S + grace_s:
+            if time.monotonic() - started >= HANG_TIMEOUT_S + grace_s:
                 names = ", ".join(sorted({view.task.service_name for view in left}))
                 raise SwarmError(
                     f"Timed out waiting for the containers of {names} to stop. Their nodes keep "

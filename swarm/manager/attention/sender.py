@@ -9,11 +9,14 @@ import io
 import json
 import logging
 import re
+import signal
 import sys
 from contextlib import suppress
 from urllib.parse import unquote
 
-_TIMEOUT_S = 20.0
+from swarm.model.limits import HANG_TIMEOUT_S
+
+_ANSWER_TIMEOUT_S = 20
 _ERROR_LENGTH_MAX = 300
 # Shorter parts of a URL are no secrets, and would match ordinary words.
 _SECRET_LENGTH_MIN = 4
@@ -43,14 +46,16 @@ async def send_message(url: str, title: str, body: str, kind: str = "info") -> s
     except OSError as error:
         return f"The sender can't start: {error.strerror}."
     try:
-        async with asyncio.timeout(_TIMEOUT_S):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             said, _ = await child.communicate(json.dumps([url, title, body, kind]).encode())
     except TimeoutError:
-        return f"There was no answer within {_TIMEOUT_S:g} s."
+        return f"The sender didn't start within {HANG_TIMEOUT_S:g} s."
     finally:
         with suppress(ProcessLookupError):
             child.kill()
         await child.wait()
+    if child.returncode == -signal.SIGALRM:
+        return f"There was no answer within {_ANSWER_TIMEOUT_S} s."
     if child.returncode == 0:
         return ""
     return said.decode(errors="replace").strip() or "The library apprise gave no reason."
@@ -93,6 +98,8 @@ def _main() -> int:
         # A receiver would refuse a long message at every attempt. Some count the title too.
         body = body[: service.body_maxlen - len(title) - _TITLE_MARKUP_LENGTH]
     channel = apprise.Apprise(service)
+    # The time counts from here, because the imports can take longer on a slow machine.
+    signal.alarm(_ANSWER_TIMEOUT_S)
     if not body or channel.notify(body, title, kind, body_format=apprise.NotifyFormat.TEXT):
         return 0
     sys.stdout.write(hide_url(" ".join(warnings.getvalue().split()), url)[:_ERROR_LENGTH_MAX])

@@ -24,6 +24,7 @@ from pathlib import Path
 
 from swarm.host.background import cancel_and_wait
 from swarm.host.sockets.listener import BACKLOG, enlarge_receive_buffer
+from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.routes import RouteChanges, RouteRows
@@ -85,7 +86,7 @@ class DnsProcess:
         if self._supervising is not None:
             await self._has_tried.wait()
         if self._writer is not None:
-            await _drain(self._writer)
+            await _drain(self._writer, FLUSH_TIMEOUT_S)
 
     async def close(self) -> None:
         """Stop sending changes to the server. End it too, unless the node has tasks."""
@@ -143,7 +144,7 @@ class DnsProcess:
         self._send_changes(
             methodcaller("apply_changes", self._routes.copy_rows()), *self._change_by_task.values()
         )
-        await _drain(writer)
+        await _drain(writer, HANG_TIMEOUT_S)  # The server reads nothing until Python has started.
         if previous := _read_server(self._pid_file):
             send_signal(previous, signal.SIGTERM)
             send_signal(previous, signal.SIGCONT)  # A stopped process wouldn't handle the signal.
@@ -200,9 +201,9 @@ def _read_server(pid_file: Path) -> ProcessId | None:
     return None
 
 
-async def _drain(writer: asyncio.StreamWriter) -> None:
+async def _drain(writer: asyncio.StreamWriter, timeout_s: float) -> None:
     """Wait until the kernel has all written bytes. Disconnect if the server doesn't read them."""
     try:
-        await asyncio.wait_for(writer.drain(), FLUSH_TIMEOUT_S)
+        await asyncio.wait_for(writer.drain(), timeout_s)
     except OSError:
         writer.transport.abort()

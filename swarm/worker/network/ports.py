@@ -20,7 +20,7 @@ from pathlib import Path
 from swarm import api
 from swarm.host.sockets.datagrams import bind_datagrams
 from swarm.host.sockets.listener import bind
-from swarm.model.limits import PORT_FAULTS_MAX
+from swarm.model.limits import HANG_TIMEOUT_S, PORT_FAULTS_MAX
 from swarm.model.networks import LOCALHOST
 from swarm.worker.core.effects import ClosePorts, TaskPort
 from swarm.worker.core.network.reservations import Published, Reservations
@@ -279,7 +279,7 @@ class NodePorts:
     async def _wait_for_proxy(self, published: Published) -> None:
         """If this port was closed earlier, wait for the proxy to close its copy of the socket."""
         if self._proxy is not None and published.port in self._closed_ports:
-            await self._proxy.run_command(Flush(), REPLY_TIMEOUT_S)
+            await self._proxy.run_command(Flush(), HANG_TIMEOUT_S)
 
     async def _bind_task_port(self, port: TaskPort) -> socket.socket:
         wanted = _name_host_port(port)

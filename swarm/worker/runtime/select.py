@@ -9,12 +9,11 @@ from pathlib import Path
 
 from swarm.images.layout import replace_file
 from swarm.images.room import is_disk_full_error
+from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.reference import DEMO_NAME
 from swarm.model.runtimes import AUTOMATIC_DRIVERS, DRIVERS, RUNTIMES
 from swarm.worker.runtime.port import Runtime, RuntimeConfig, RuntimeFailed
 
-# This only reports a runtime that hangs. It never leads to another runtime.
-PROBE_TIMEOUT_S = 300.0
 _CHOSEN_FILE = "chosen"
 _OCI_VOLUMES = "oci/volumes"
 
@@ -64,12 +63,13 @@ async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Ch
     for candidate in (kept,) if stays else AUTOMATIC_DRIVERS if name == "auto" else (name,):
         runtime = driver_class(candidate).from_config(config)
         try:
-            async with asyncio.timeout(PROBE_TIMEOUT_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 return Choice(runtime, reasons, await runtime.probe(), stays)
         except TimeoutError:
+            # The choice lasts, so a slow runtime must not lead to the next one.
             await runtime.close()
             raise RuntimeFailed(
-                f"{candidate}: no test task has run within {PROBE_TIMEOUT_S:g} s. Repair this "
+                f"{candidate}: no test task has run within {HANG_TIMEOUT_S:g} s. Repair this "
                 "runtime, or choose another one with --runtime."
             ) from None
         except RuntimeFailed as error:

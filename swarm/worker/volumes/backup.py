@@ -15,7 +15,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.room import is_disk_full_error, room_bytes
-from swarm.model.limits import SNAPSHOT_COMMAND_S_MAX
+from swarm.model.limits import HANG_TIMEOUT_S, SNAPSHOT_COMMAND_S_MAX
 from swarm.model.units import NS_PER_SECOND, human_size
 from swarm.model.volumes import describe_volume
 from swarm.worker.runtime.mounts import file_system_type
@@ -31,7 +31,6 @@ from swarm.worker.volumes.snapshot import Snapshot, take_snapshot
 
 _PROGRESS_S = 0.5
 _OUTPUT_BYTES_MAX = 300
-_START_TIMEOUT_S = 5.0  # A cancelled backup waits this long for the command `after` to start.
 _CLONING_FILE_SYSTEMS = ("xfs", "btrfs")
 _NO_COPY_HINT = (
     "With the label swarm.snapshot.max-pause=0, a backup needs no second copy. That is fine for "
@@ -211,7 +210,7 @@ async def _run_commands(
             elif step.after:
                 with suppress(RuntimeFailed, RuntimeRefused, TimeoutError):
                     starting = runtime.exec_detached(step.task_id, _in_shell(step.after))
-                    await asyncio.wait_for(starting, _START_TIMEOUT_S)
+                    await asyncio.wait_for(starting, HANG_TIMEOUT_S)
         except StepFailed as error:
             warnings.append(str(error))
 

@@ -316,7 +316,7 @@ def test_down_deletes_only_the_volumes_of_the_file(
 
 def test_down_fails_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
     _specs(shop)["shop_web"].task.container.stop_grace_period_ns = 0
-    monkeypatch.setattr("swarm.client.operations.convergence._TASKS_GONE_S", 0)
+    monkeypatch.setattr("swarm.client.operations.convergence.HANG_TIMEOUT_S", 0)
     done = swarmctl("compose", "down", "web")
     assert (done.code, done.out) == (1, "Removing service shop_web\n")
     assert done.err.startswith("Timed out waiting for the containers of shop_web to stop.")

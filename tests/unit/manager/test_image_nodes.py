@@ -19,6 +19,7 @@ from swarm.api.v1.image_pb2_grpc import (
 from swarm.manager import image_nodes
 from swarm.manager.agents import Agents
 from swarm.manager.api import images as servicer
+from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from tests.support.waiting import WAIT_S
 
@@ -113,3 +114,18 @@ async def test_image_is_shown_while_local_agent_is_stuck(
     finally:
         await server.stop(0)
     assert answer.image.id == "sha256:1"
+
+
+@pytest.mark.parametrize(("start_s", "waited_s"), [(0, 10), (121, 130), (9999, 300)])
+async def test_call_waits_while_the_agent_starts(
+    virtual_time, monkeypatch: pytest.MonkeyPatch, start_s: int, waited_s: int
+) -> None:
+    monkeypatch.setattr(image_nodes, "_AGENT_RETRY_S", 5)
+    store = SimpleNamespace(node=lambda _: None, member=lambda _: None)
+    manager = cast("Any", SimpleNamespace(store=store, core=SimpleNamespace(raft_id=1)))
+    began, unused = virtual_time(), cast("Any", None)
+    images = ImageNodes(manager, unused, unused, lambda: virtual_time() < began + start_s)
+    with pytest.raises(Unavailable):
+        async with images.local_channel():
+            pass
+    assert round(virtual_time() - began) == waited_s

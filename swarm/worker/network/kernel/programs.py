@@ -2,8 +2,7 @@
 
 import subprocess
 
-# Commands normally finish in milliseconds. The timeout stops a hung one from blocking the router.
-TIMEOUT_S = 20.0
+from swarm.model.limits import HANG_TIMEOUT_S
 
 
 def run_program(*command: str, stdin: str = "") -> str:
@@ -15,7 +14,7 @@ def run_program(*command: str, stdin: str = "") -> str:
             capture_output=True,
             text=True,
             errors="replace",
-            timeout=TIMEOUT_S,
+            timeout=HANG_TIMEOUT_S,
             check=False,
             # Use a new session so that Ctrl-C doesn't reach daemons started by the command.
             start_new_session=True,
@@ -23,7 +22,7 @@ def run_program(*command: str, stdin: str = "") -> str:
     except FileNotFoundError:
         raise OSError(f"the program `{command[0]}` is not installed") from None
     except subprocess.TimeoutExpired:
-        raise OSError(f"`{' '.join(command)}` didn't end within {TIMEOUT_S:.0f} s") from None
+        raise OSError(f"`{' '.join(command)}` didn't end within {HANG_TIMEOUT_S:.0f} s") from None
     if done.returncode != 0:
         reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
         raise OSError(f"`{' '.join(command)}` failed: {reason}")

@@ -468,6 +468,14 @@ async def test_proxy_process_runs_only_while_ports_exist(real_node, monkeypatch)
     assert not real_node.warnings
 
 
+async def test_slow_proxy_is_not_taken_for_a_foreign_program(real_node, monkeypatch):
+    monkeypatch.setattr(ports, "REPLY_TIMEOUT_S", 0)
+    wanted = [TaskPort(Port(80), Endpoint("127.0.0.1", 1), host_port=free_port())]
+    await real_node.ports.open_task("old", wanted)
+    await real_node.ports.close_task("old", 0, cut=True)
+    await real_node.ports.open_task("new", wanted)
+
+
 async def test_frozen_proxy_delays_no_task_and_loses_no_client(real_node, monkeypatch):
     monkeypatch.setattr(ports, "REPLY_TIMEOUT_S", 0.05)
     monkeypatch.setattr(proxy_process, "RESTART_DELAY_S", 0)

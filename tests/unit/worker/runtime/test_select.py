@@ -58,6 +58,6 @@ async def test_slow_docker_leads_to_no_other_runtime(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(select.driver_class("docker"), "probe", lambda _: asyncio.Event().wait())
-    monkeypatch.setattr(select, "PROBE_TIMEOUT_S", 0)
+    monkeypatch.setattr(select, "HANG_TIMEOUT_S", 0)
     with pytest.raises(RuntimeFailed, match=r"^docker: no test task"):
         await select.choose_runtime("auto", RuntimeConfig(tmp_path, Identity("c", "n")))
