@@ -28,6 +28,8 @@ from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError
 from swarm.node.listeners import check_ports_free, listen_on
 from swarm.node.state import StateFolder
+from swarm.worker.builds.sandbox import list_missing_programs
+from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.volumes.outcome import StepFailed
@@ -279,17 +281,17 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
             "This node can't run containers. Install Docker, Podman or runc.",
         )
     elif not driver_class(works[0]).capabilities.has_engine:
-        yield check_build_programs()
+        yield check_build_programs(next(filter(shutil.which, OCI_PROGRAMS), "runc"))
 
 
-def check_build_programs() -> Finding:
-    if missing := [name for name in ("dockerd", "containerd", "runc") if not shutil.which(name)]:
+def check_build_programs(oci_program: str) -> Finding:
+    if missing := list_missing_programs(oci_program):
         return _warning(
             "builds",
             f"This node can't build images, because it lacks {', '.join(missing)}. Run "
             "deploy/install.sh again, which installs Docker's programs but doesn't start Docker.",
         )
-    return _ok("builds", "dockerd, containerd and runc are installed")
+    return _ok("builds", f"dockerd, containerd and {oci_program} are installed")
 
 
 async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, cast
@@ -15,7 +14,7 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries
 from swarm.model.runtimes import needs_containers_message
 from swarm.worker.builds.folders import Folders
-from swarm.worker.builds.sandbox import list_sandboxes, remove_sandbox
+from swarm.worker.builds.sandbox import list_missing_programs, list_sandboxes, remove_sandbox
 from swarm.worker.images.engine import image_engine
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.store import ImageStore
@@ -120,13 +119,12 @@ class NodeBuilder:
         if shared and not settings.confined_user_id and await shared.is_local_docker():
             return nullcontext(shared)
         program = self._runtime.oci_program
-        needed = ("dockerd", "containerd", program, "setpriv", "unshare")
         if os.geteuid() != 0:
             raise RuntimeFailed(
                 "This node can't run the build in a sandbox. Run swarmd as root, or build "
                 "elsewhere and use `swarmctl image load`."
             )
-        if missing := [name for name in needed if not shutil.which(name)]:
+        if missing := list_missing_programs(program):
             raise RuntimeFailed(
                 f"This node can't build images without {', '.join(missing)}. Run "
                 "deploy/install.sh on it again, or use another manager with -H."

@@ -141,6 +141,12 @@ async def open_sandbox(
         await uninterrupted(remove_sandbox(place, sandbox))
 
 
+def list_missing_programs(oci_program: str) -> list[str]:
+    """Return the programs that a builder in a sandbox needs, and that this machine lacks."""
+    needed = (*_PROGRAMS, oci_program, "setpriv", "unshare")
+    return [name for name in needed if not shutil.which(name)]
+
+
 def list_sandboxes(worker_folder: Path) -> list[Path]:
     """Return the places of an agent's sandboxes. A killed agent leaves them behind."""
     return list(worker_folder.glob("builder/engines/*/build-*"))

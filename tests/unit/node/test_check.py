@@ -107,9 +107,9 @@ def test_missing_programs_for_builds_are_named(
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     (tmp_path / "runc").touch(0o755)
-    finding = check.check_build_programs()
+    finding = check.check_build_programs("runc")
     assert finding.severity is Severity.WARNING
-    assert "it lacks dockerd, containerd. " in finding.text
+    assert "it lacks dockerd, containerd, setpriv, unshare. " in finding.text
 
 
 def test_suitable_machine_passes(tmp_path: Path) -> None:

@@ -510,8 +510,7 @@ class DockerRuntime(port.Runtime):
             ]
 
     def _socket_path(self) -> str:
-        scheme, _, path = engine_url(self._host).partition("://")
-        if scheme != "unix":
+        if not (path := self.images.socket_path):
             raise PauseFailed("swarmd can pause tasks only if it reaches Docker by a Unix socket.")
         return path
 
