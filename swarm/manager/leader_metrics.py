@@ -92,7 +92,7 @@ _CONDITION = LEADER_ONLY.define(
     "swarm_node_condition",
     "gauge",
     "Always 1, for each problem that a node reports. The condition is disk, memory, runtime, "
-    "network or clock. Its effect on the scheduler is none, avoid or block.",
+    "network, clock or shutdown. Its effect on the scheduler is none, avoid or block.",
     (*_NODE_LABELS, "condition", "effect"),
 )
 _CPU_CAPACITY = LEADER_ONLY.define(

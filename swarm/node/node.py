@@ -20,6 +20,7 @@ from swarm.host.trees import remove_tree
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
+from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.networks import agent_port
 from swarm.node import bootstrap, errors
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
@@ -46,8 +47,6 @@ _MAINTENANCE_S = 5.0
 # `join` waits for a new manager to start, and for the agent to connect. It stops waiting after this
 # time if an attempt has failed. The node then keeps trying in the background.
 _JOIN_TIMEOUT_S = 15.0
-# Without a failure the machine is probably just slow, and gets this many times as long.
-_SLOW_MACHINE_FACTOR = 20
 # `leave` waits this long for a demotion. The agent repeats a failed change of role after 10 s.
 _DEMOTION_TIMEOUT_S = 15.0
 _DEMOTION_POLL_S = 0.1
@@ -269,7 +268,7 @@ class Node:
 
     async def _wait_for_start(self, part: str, wait: Callable[[], Awaitable[object]]) -> bool:
         """Return False if the "manager" or the "agent" keeps failing to start, or hangs."""
-        for _ in range(_SLOW_MACHINE_FACTOR):
+        for _ in range(round(HANG_TIMEOUT_S / _JOIN_TIMEOUT_S)):
             with suppress(TimeoutError):
                 await asyncio.wait_for(wait(), _JOIN_TIMEOUT_S)
                 return True

@@ -1,4 +1,4 @@
-"""Tests for the grace period of a swarmd that is restarted on purpose."""
+"""A restart of swarmd leaves its tasks alone, and a reboot of its machine stops them properly."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ import pytest
 
 from swarm import api
 from tests.support.daemons import Daemons, leader_of, settled
+from tests.support.machines import Machines
+from tests.support.networks.lab import STATE, SWARMD, Node, use_machines
 from tests.support.waiting import until
 
 
@@ -26,7 +28,7 @@ def test_next_leader_knows_that_the_old_one_restarts(daemons: Daemons) -> None:
     assert (new.running(), old.task_pids()) == (tasks, pids)
 
 
-def test_machine_that_shuts_down_announces_no_restart(
+def test_others_take_over_from_a_machine_that_shuts_down(
     daemons: Daemons, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     systemctl = tmp_path / "systemctl"
@@ -34,5 +36,51 @@ def test_machine_that_shuts_down_announces_no_restart(
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     manager, worker = daemons.cluster(1, 1)
+    manager.create_service("web", 2)
+    until(lambda: len(manager.running()) == 2 and worker.task_pids())
     worker.terminate()
-    assert manager.node(worker.name).node.status.state != api.NODE_STATE_RESTARTING
+    assert not worker.task_pids()
+    until(lambda: len(manager.task_pids()) == 2)
+    until(lambda: manager.node(worker.name).node.status.message == "the node has logged off")
+
+
+_DATABASE = """
+(trap "echo worker signalled >>/data/log" TERM USR1; sleep 1d & wait) &
+trap "sleep 0.3; echo saved >>/data/log; exit 0" USR1
+echo started >>/data/log
+wait
+"""
+
+
+def start_node(node: Node, runtime: str) -> Node:
+    if runtime == "docker":
+        node.start_dockerd()
+    node.start_swarmd(runtime)
+    node.open_client().close()
+    return node
+
+
+@pytest.mark.parametrize("runtime", ["oci", "docker"])
+def test_job_runs_again_after_a_reboot_and_a_power_cut(runtime: str) -> None:
+    machines = Machines(["n1"])
+    with use_machines(machines) as (node,):
+        log = node.machine.state / "data" / "log"
+        log.parent.mkdir()
+        log.touch()
+        start_node(node, runtime).swarmctl("swarm init")
+        node.swarmctl(
+            "service create -d --name db --mode replicated-job --restart-condition none "
+            "--stop-signal USR1 --stop-grace-period 3m "
+            f"--mount type=bind,src={STATE}/data,dst=/data "
+            f"swarm/demo sh -c '{_DATABASE}'"
+        )
+        until(log.read_text)
+        node.signal_processes(SWARMD, "INT")
+        until(lambda: not node.find_processes(SWARMD))
+        assert log.read_text() == "started\nsaved\n"
+        for starts in (2, 3):
+            node = start_node(Node.on_machine(machines.reboot("n1")), runtime)
+            until(lambda starts=starts: log.read_text().count("started") == starts)
+        errors = node.swarmctl("service ps --no-trunc db")
+        assert "its machine shut down" in errors
+        assert "its machine restarted" in errors

@@ -85,7 +85,7 @@ class Machine:
         self.state = self._folder / "state"
         parts = ("upper", "root", "state", "private")
         for part in parts:
-            (self._folder / part).mkdir(parents=True)
+            (self._folder / part).mkdir(parents=True, exist_ok=True)
         script = _INIT.format(
             name=name,
             needed=_NEEDED,
@@ -177,6 +177,7 @@ class Machines:
         )
         assert self._switch.stdout is not None
         assert self._switch.stdout.readline() == "up\n"
+        self._shared = shared
         self.all: dict[str, Machine] = {}
         try:
             for number, name in enumerate(names, 1):
@@ -188,6 +189,14 @@ class Machines:
         except BaseException:
             self.close()
             raise
+
+    def reboot(self, name: str) -> Machine:
+        """Cut a host's power and start it again. Only its /var/lib/swarm survives."""
+        old = self.all[name]
+        old.close()
+        self.all[name] = Machine(self.folder, name, old.address, self._shared)
+        self._plug_in(self.all[name], list(self.all).index(name) + 1)
+        return self.all[name]
 
     def _plug_in(self, machine: Machine, number: int) -> None:
         here = f"swh{secrets.token_hex(4)}"

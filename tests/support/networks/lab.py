@@ -94,6 +94,13 @@ class Node(Caller):
         flags = f"--runtime {runtime} --advertise-addr eth0 --state-dir {STATE}/node"
         self.spawn("swarmd", f"{prefix} {sys.executable} -m {SWARMD} {flags}")
 
+    def open_client(self) -> Client:
+        """Wait until this machine's swarmd answers, and return a client for it."""
+        until(self.path(_SOCKET).exists, WAIT_S, f"swarmd listens on {self.name}")
+        client = Client.from_env({}, hosts=[f"unix://{self.path(_SOCKET)}"])
+        client.daemon.info(deadline_s=WAIT_S)
+        return client
+
     def restart_swarmd(self, runtime: str) -> None:
         """Kill swarmd and start it again. Its tasks keep running."""
         self.signal_processes(SWARMD)
@@ -311,11 +318,10 @@ def write_image(archive: Path) -> None:
 @contextmanager
 def use_machines(made: Machines) -> Generator[list[Node]]:
     """Yield the machines as nodes, and remove them afterwards. A failure shows their logs."""
-    machines = [Node.on_machine(machine) for machine in made.all.values()]
     try:
-        yield machines
+        yield [Node.on_machine(machine) for machine in made.all.values()]
     except Exception as error:
-        for machine in machines:
+        for machine in map(Node.on_machine, made.all.values()):
             for name in ("swarmd", "dockerd"):
                 if log := machine.read_log(name):
                     error.add_note(f"The log of {name} on {machine.name}:\n{log[-1500:]}")
@@ -323,6 +329,7 @@ def use_machines(made: Machines) -> Generator[list[Node]]:
     finally:
         # Containers' control groups belong to the real machine, so they survive the power cut.
         groups: set[str] = set()
+        machines = [Node.on_machine(machine) for machine in made.all.values()]
         for machine in (machine for machine in machines if machine.process.exists()):
             listed = machine.shell("cat /proc/[0-9]*/cgroup || true")
             groups.update(re.findall(r":(/swarm-\S+|/docker/\S+)", listed))
@@ -332,13 +339,8 @@ def use_machines(made: Machines) -> Generator[list[Node]]:
 
 
 def _join_nodes(nodes: Sequence[Node], managers: int) -> None:
-    def connect(node: Node) -> Client:
-        until(node.path(_SOCKET).exists, WAIT_S, f"swarmd listens on {node.name}")
-        client = Client.from_env({}, hosts=[f"unix://{node.path(_SOCKET)}"])
-        client.daemon.info(deadline_s=WAIT_S)
-        return client
 
-    with connect(nodes[0]) as client:
+    with nodes[0].open_client() as client:
         created = client.daemon.init(api.InitRequest())
         stored = client.cluster.get().cluster
         # Otherwise tasks would move only in the runs that take over two minutes.
@@ -346,7 +348,7 @@ def _join_nodes(nodes: Sequence[Node], managers: int) -> None:
         client.cluster.update(stored.meta.version, stored.spec)
     for number, node in enumerate(nodes[1:], 1):
         token = created.manager_token if number < managers else created.worker_token
-        with connect(node) as client:
+        with node.open_client() as client:
             client.daemon.join(
                 api.JoinRequest(token=token, remote_addresses=[created.join_address])
             )

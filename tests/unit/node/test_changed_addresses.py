@@ -118,7 +118,7 @@ async def test_worker_remembers_the_address_it_joined(
     monkeypatch.setattr("swarm.node.node.join_cluster", join_cluster)
     node = Node(config)
     monkeypatch.setattr(node, "_start_agent", lambda: None)
-    monkeypatch.setattr("swarm.node.node._JOIN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("swarm.node.node.HANG_TIMEOUT_S", 0.0)
     await node.join(api.JoinRequest(remote_addresses=["127.0.0.7:3000"]))
     await node.stop()
     assert NodeIdentity(config).state.managers == ("203.0.113.1:2378", "127.0.0.7:3001")

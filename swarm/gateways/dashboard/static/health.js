@@ -31,7 +31,12 @@ import {
 export const RANK = { bad: 0, busy: 1, good: 2, ended: 3 };
 // Managers report once a second, so an older report no longer says who is up.
 const REPORT_AGE_MAX_MS = 3000;
-const WORD_BY_CONDITION = { disk: "disk full", memory: "low memory", clock: "wrong clock" };
+const WORD_BY_CONDITION = {
+  disk: "disk full",
+  memory: "low memory",
+  clock: "wrong clock",
+  shutdown: "shutting down",
+};
 
 /** @type {Map<string, ServiceHealth>} */
 const healthByService = new Map();

@@ -18,7 +18,7 @@ from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
 from swarm.model import defaults
-from swarm.model.limits import RESTARTS_PER_NODE
+from swarm.model.limits import HANG_TIMEOUT_S, RESTARTS_PER_NODE
 from swarm.model.rate_limit import TokenBucket
 from swarm.model.scale import Scale
 from swarm.model.units import NS_PER_SECOND
@@ -32,9 +32,6 @@ MASS_DOWN_PERIODS = 2
 # The timeout of a node that has announced a restart. Its agent needs a few seconds to start on an
 # idle machine, and several times as long on a busy one. A longer heartbeat period extends it.
 RESTART_GRACE_S = 30.0
-# Even an emulated machine starts its agent in this time. A new node always gets that long, because
-# it has no tasks that would wait.
-SLOW_START_S = 300.0
 # If a session ends sooner, its agent had given up on a busy manager and now pauses for long.
 _SESSION_MIN_S = 2.0
 
@@ -57,7 +54,7 @@ def period_for_size_ns(view: View, scale: Scale) -> int:
 def restart_grace_s(view: View) -> float:
     """Return how long a restarting node keeps its tasks."""
     slowdown = max(1.0, _configured_period_ns(view) / defaults.HEARTBEAT_PERIOD_NS)
-    return min(RESTART_GRACE_S * slowdown, SLOW_START_S)
+    return min(RESTART_GRACE_S * slowdown, HANG_TIMEOUT_S)
 
 
 def _configured_period_ns(view: View) -> int:
@@ -285,7 +282,8 @@ class Liveness:
 
     def _deadline_of(self, node: _Watched) -> float:
         if node.starting:
-            grace_s = self._restart_grace_s if node.restarting else SLOW_START_S
+            # A new node has no tasks that would wait, so it gets all the time that it may need.
+            grace_s = self._restart_grace_s if node.restarting else HANG_TIMEOUT_S
             deadline = node.last_seen - node.shift + max(self.timeout, grace_s)
         else:
             after_session = node.disconnected_at + self._configured_period * PERIODS
