@@ -22,5 +22,9 @@ def volume_in_use_message(name: str, users: Iterable[str]) -> str:
     return f"remove {name}: {VOLUME_IN_USE} - [{', '.join(users)}]"
 
 
+NODE_REMOVED = (
+    "This node was removed from the swarm. Run `swarmctl leave --force` on it, then join it again "
+    "with a token."
+)
 # A manager says this to a node that calls it as a manager. The node's clients then try another one.
 NO_LONGER_A_MANAGER = "This node is no longer a manager. Use another manager."

@@ -21,7 +21,7 @@ from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
 from swarm.model.messages import copy_with
-from swarm.model.networks import join_host_port, node_port_of
+from swarm.model.networks import join_address_of, join_host_port, node_port_of
 from swarm.node.addresses import JOIN_PORT, Addresses, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
@@ -198,10 +198,7 @@ async def renew_certificate(
     problem = _NO_MANAGER
     for address in managers:
         try:
-            async with manager_channel(address, bundle, CHANNEL_OPTIONS) as channel:
-                answer = await CertificatesStub(channel).RenewCertificate(
-                    api.RenewCertificateRequest(csr_pem=keys.csr_pem), timeout=_TRY_TIMEOUT_S
-                )
+            answer = await _request_certificate(address, bundle, keys)
         except grpc.aio.AioRpcError as error:
             problem = await _best_explanation(problem, address, error)
             continue
@@ -222,6 +219,19 @@ async def renew_certificate(
             continue
         return renewed
     raise JoinError(f"This node's certificate can't be renewed: {problem}")
+
+
+async def _request_certificate(
+    address: str, bundle: NodeBundle, keys: certificates.Request
+) -> api.RenewCertificateResponse:
+    request = api.RenewCertificateRequest(csr_pem=keys.csr_pem)
+    if certificates.is_valid(bundle.certificate_pem, now=datetime.now(UTC)):
+        async with manager_channel(address, bundle, CHANNEL_OPTIONS) as channel:
+            stub = CertificatesStub(channel)
+            return await stub.RenewCertificate(request, timeout=_TRY_TIMEOUT_S)
+    # An expired certificate fails the handshake, and only the join port asks for none.
+    async with join_channel(join_address_of(address), bundle.root_pem, CHANNEL_OPTIONS) as channel:
+        return await JoinStub(channel).RenewCertificate(request, timeout=_TRY_TIMEOUT_S)
 
 
 async def join_raft(

@@ -41,7 +41,7 @@ from swarm.version import VERSION
 log = logging.getLogger(__name__)
 
 _RENEWAL_PAUSE_MIN_S = 1.0
-_RENEWAL_RETRY_S = 60.0
+_RENEWAL_RETRY_MAX_S = 60.0
 _CLOCK_CHECK_S = 60.0
 _MAINTENANCE_S = 5.0
 # `join` waits for a new manager to start, and for the agent to connect. It stops waiting after this
@@ -70,6 +70,8 @@ class Node:
         self._lifecycle.is_agent_starting = lambda: not self._agent_connected_or_failed.is_set()
         self._requests: set[asyncio.Task[None]] = set()
         self._is_stopping = False
+        # A worker hears about new managers only through its agent.
+        self._managers_of_agent: list[str] = []
         self._announced_root_ids: list[str] = []
 
     @property
@@ -401,6 +403,7 @@ class Node:
         await self._stop_agent(Stop.LEAVE)
         await self._lifecycle.stop()
         self._lifecycle.reset()
+        self._managers_of_agent = []
         await self._forget_cluster()
 
     async def _forget_cluster(self) -> None:
@@ -484,6 +487,7 @@ class Node:
                 self._announced_root_ids = list(event.get("ids", ()))
                 self._background.spawn(self._change_roots())
             case "no_session":
+                self._managers_of_agent = list(event.get("managers", ()))
                 problems["agent"] = str(event.get("reason", ""))
             case "session":
                 problems.pop("agent", None)
@@ -571,6 +575,7 @@ class Node:
 
     async def _renewal_loop(self) -> None:
         """Renew the certificate after 50 to 80 % of its lifetime, as Docker Swarm does."""
+        retry_s = _RENEWAL_PAUSE_MIN_S
         while True:
             await self._until_due()
             try:
@@ -578,7 +583,10 @@ class Node:
                     await self._renew_certificate()
             except errors.EXPECTED_ERRORS as error:
                 log.warning("%s", error)
-                await asyncio.sleep(_RENEWAL_RETRY_S)
+                await asyncio.sleep(retry_s)
+                retry_s = min(2 * retry_s, _RENEWAL_RETRY_MAX_S)
+            else:
+                retry_s = _RENEWAL_PAUSE_MIN_S
 
     async def _until_due(self) -> None:
         """Wait until the certificate is due for renewal or is invalid.
@@ -629,6 +637,7 @@ class Node:
         managers = self._lifecycle.other_addresses()
         if server is not None:
             managers.append(self.identity.known_addresses.node_address)
+        managers = list(dict.fromkeys(managers + self._managers_of_agent))
         return await renew_certificate(bundle, managers, root_ids)
 
     async def _maintenance_loop(self) -> None:

@@ -275,7 +275,7 @@ def check_validity(certificate_pem: bytes, *, now: datetime) -> None:
     if now > end:
         raise SecurityError(
             f"The certificate of {who} expired at {end:%Y-%m-%d %H:%M} UTC. Check this "
-            "machine's clock. If it is right, leave the cluster and join again."
+            "machine's clock. If it is right, that node's log says why it isn't renewed."
         )
     if now < start:
         raise SecurityError(
@@ -353,7 +353,7 @@ def _request_key(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
         csr = x509.load_pem_x509_csr(csr_pem)
         signed = csr.is_signature_valid
         key = csr.public_key()
-    except (ValueError, InvalidSignature):
+    except (ValueError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
         raise SecurityError("this is not a certificate request in PEM format") from None
     if not signed:
         raise SecurityError("the certificate request is not signed with its own key")

@@ -166,8 +166,10 @@ class EventWriter:
         match report:
             case effects.SessionUp(address):
                 self.write_event(event="session", manager=address)
-            case effects.SessionDown(reason, refused):
-                self.write_event(event="no_session", reason=reason, refused=refused)
+            case effects.SessionDown(reason, refused, managers):
+                self.write_event(
+                    event="no_session", reason=reason, refused=refused, managers=managers
+                )
             case effects.RoleChanged(role):
                 name = "manager" if role == api.NODE_ROLE_MANAGER else "worker"
                 self.write_event(event="role", role=name)

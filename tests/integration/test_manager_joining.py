@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -15,10 +16,14 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
+from swarm.manager.api.callers import CallContext
 from swarm.model import limits
 from swarm.node.addresses import Addresses
+from swarm.node.config import NodeConfig
 from swarm.node.errors import JoinError
+from swarm.node.joining import renew_certificate
 from swarm.node.node import Node
+from swarm.node.state import StoredState
 from swarm.security.certificates import (
     KeyPair,
     Role,
@@ -36,6 +41,7 @@ from swarm.security.tls import (
 )
 from swarm.security.tokens import generate_token
 from tests.support.one_manager import OneManager, manager, refused
+from tests.support.users import ROOT
 
 __all__ = ["manager"]
 
@@ -190,6 +196,53 @@ async def test_manager_renews_its_own_expired_certificate(
         )
     assert answer.role == api.NODE_ROLE_MANAGER
     assert (code, said[:24]) == (grpc.StatusCode.PERMISSION_DENIED, "A node must keep its key")
+
+
+async def test_expired_worker_returns_unless_it_was_removed(
+    manager: OneManager, tmp_path: Path
+) -> None:
+    bundle, joined = await manager.join(manager.token("worker"))
+    old = replace(bundle, certificate_pem=expired(bundle.certificate_pem, manager.root))
+    for _ in range(limits.FORMER_ROOTS_MAX):
+        await manager.rotate_root()
+    managers = [manager.addresses.node_address]
+    # Only the agent has heard of this manager.
+    node = Node(NodeConfig(tmp_path / "w1", tmp_path / "w1.sock", listen_addr="127.0.0.1"))
+    node.identity.set_identity(StoredState(joined.cluster_id, joined.node_id), old)
+    node._on_agent_event({"event": "no_session", "managers": managers})
+    await node._renew_certificate()
+    renewed = await renew_certificate(node.identity.bundle, managers)
+    assert (renewed.identity, renewed.root_pem) == (bundle.identity, manager.root.certificate_pem)
+
+    removal = api.RemoveNodeRequest(reference=joined.node_id, force=True)
+    await manager.role.unguarded.RemoveNode(removal, CallContext(ROOT))
+    with pytest.raises(JoinError, match="was removed"):
+        await renew_certificate(old, managers)
+
+
+async def test_join_port_renews_only_for_a_nodes_private_key(manager: OneManager) -> None:
+    assert manager.alice is not None
+    own = x509.load_pem_x509_csr(create_request(manager.bundle.key_pem).csr_pem)
+    der = own.public_bytes(Encoding.DER)
+    # A copy of the certificate gives a thief the public key, but no signature.
+    unsigned = x509.load_der_x509_csr(der[:-1] + bytes([der[-1] ^ 1]))
+    async with join_channel(manager.addresses.join_address, manager.bundle.root_pem) as channel:
+        for csr_pem, reason in (
+            (unsigned.public_bytes(Encoding.PEM), "not signed with its own key"),
+            (manager.bundle.certificate_pem, "not a certificate request"),
+            (create_request().csr_pem, "was removed"),
+            (create_request(manager.alice.key_pem).csr_pem, "was removed"),
+        ):
+            request = api.RenewCertificateRequest(csr_pem=csr_pem)
+            assert reason in (await refused(JoinStub(channel).RenewCertificate(request)))[1]
+
+
+async def test_expired_worker_trusts_no_other_clusters_manager(manager: OneManager) -> None:
+    bundle, _ = await manager.join(manager.token("worker"))
+    other_root = create_root("other", now=datetime.now(UTC)).certificate_pem
+    old = NodeBundle(bundle.key_pem, expired(bundle.certificate_pem, manager.root), other_root)
+    with pytest.raises(JoinError, match="CERTIFICATE_VERIFY_FAILED"):
+        await renew_certificate(old, [manager.addresses.node_address])
 
 
 def expired(certificate_pem: bytes, root: KeyPair) -> bytes:

@@ -59,6 +59,7 @@ NEEDS = {
     "docker-registry": Need("docker-registry"),
     "dockerd": Need("docker.io"),
     "ethtool": Need("ethtool"),
+    "faketime": Need("faketime"),
     "fish": Need("fish"),
     "git": Need("git"),
     "ip": Need("iproute2"),

@@ -44,6 +44,11 @@ class JoinStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_join__pb2.JoinClusterRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.JoinClusterResponse.FromString,
                 _registered_method=True)
+        self.RenewCertificate = channel.unary_unary(
+                '/swarm.api.v1.Join/RenewCertificate',
+                request_serializer=swarm_dot_api_dot_v1_dot_join__pb2.RenewCertificateRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.RenewCertificateResponse.FromString,
+                _registered_method=True)
 
 
 class JoinServicer:
@@ -61,6 +66,13 @@ class JoinServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RenewCertificate(self, request, context):
+        """Serves a node whose certificate has expired. The key of the request identifies the node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_JoinServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -73,6 +85,11 @@ def add_JoinServicer_to_server(servicer, server):
                     servicer.JoinCluster,
                     request_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.JoinClusterRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_join__pb2.JoinClusterResponse.SerializeToString,
+            ),
+            'RenewCertificate': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewCertificate,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.RenewCertificateRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_join__pb2.RenewCertificateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -129,6 +146,33 @@ class Join:
             '/swarm.api.v1.Join/JoinCluster',
             swarm_dot_api_dot_v1_dot_join__pb2.JoinClusterRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_join__pb2.JoinClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewCertificate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Join/RenewCertificate',
+            swarm_dot_api_dot_v1_dot_join__pb2.RenewCertificateRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_join__pb2.RenewCertificateResponse.FromString,
             options,
             channel_credentials,
             insecure,

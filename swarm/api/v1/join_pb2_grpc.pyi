@@ -35,12 +35,16 @@ class JoinStub:
     def __new__(cls, channel: _aio.Channel) -> JoinAsyncStub: ...
     GetRootCertificate: _grpc.UnaryUnaryMultiCallable[_join_pb2.RootCertificateRequest, _join_pb2.RootCertificateResponse]
     JoinCluster: _grpc.UnaryUnaryMultiCallable[_join_pb2.JoinClusterRequest, _join_pb2.JoinClusterResponse]
+    RenewCertificate: _grpc.UnaryUnaryMultiCallable[_join_pb2.RenewCertificateRequest, _join_pb2.RenewCertificateResponse]
+    """Serves a node whose certificate has expired. The key of the request identifies the node."""
 
 @_typing.type_check_only
 class JoinAsyncStub(JoinStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetRootCertificate: _aio.UnaryUnaryMultiCallable[_join_pb2.RootCertificateRequest, _join_pb2.RootCertificateResponse]  # type: ignore[assignment]
     JoinCluster: _aio.UnaryUnaryMultiCallable[_join_pb2.JoinClusterRequest, _join_pb2.JoinClusterResponse]  # type: ignore[assignment]
+    RenewCertificate: _aio.UnaryUnaryMultiCallable[_join_pb2.RenewCertificateRequest, _join_pb2.RenewCertificateResponse]  # type: ignore[assignment]
+    """Serves a node whose certificate has expired. The key of the request identifies the node."""
 
 class JoinServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -56,6 +60,14 @@ class JoinServicer(metaclass=_abc_1.ABCMeta):
         request: _join_pb2.JoinClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_join_pb2.JoinClusterResponse, _abc.Awaitable[_join_pb2.JoinClusterResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RenewCertificate(
+        self,
+        request: _join_pb2.RenewCertificateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_join_pb2.RenewCertificateResponse, _abc.Awaitable[_join_pb2.RenewCertificateResponse]]:
+        """Serves a node whose certificate has expired. The key of the request identifies the node."""
 
 def add_JoinServicer_to_server(servicer: JoinServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

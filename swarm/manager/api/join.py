@@ -1,7 +1,7 @@
 """The gRPC services that let machines join the cluster and renew their certificates.
 
 The join listener is unauthenticated, so requests are limited in size and rate. Without a valid
-token it reveals only the root certificate.
+token or a node's key, it reveals only the root certificate.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
 from swarm.model.rate_limit import TokenBucket
+from swarm.model.rejections import NODE_REMOVED
 from swarm.model.roots import cross_certificates, trusted_roots
 from swarm.security.certificates import KeyPair, Role, issue_node_certificate, key_id_of_request
 from swarm.security.errors import AccessDenied
@@ -76,6 +77,19 @@ class JoinApi(ControlRequests, JoinServicer):
                     raise
             # Elections are short, so wait and retry instead of failing the join.
             await self.manager.role_change(0.1)
+
+    async def RenewCertificate(  # type: ignore[override]
+        self, request: api.RenewCertificateRequest, context: Context
+    ) -> api.RenewCertificateResponse:
+        """Certify the key that has signed the request, if it is a node's (decision 88).
+
+        A replayed request does no harm, because a certificate is useless without its key.
+        """
+        await self._wait_for_turn()
+        node_id = key_id_of_request(request.csr_pem)
+        # This manager may not know yet that the node was removed.
+        await self.manager.read(_LEADER_TIMEOUT_S)
+        return renew_certificate(self.store, node_id, request.csr_pem)
 
     async def _wait_for_turn(self) -> None:
         """Delay calls above the rate limit. If they were refused, a flood could block all joins."""
@@ -174,7 +188,7 @@ def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCert
     found: api.Node | None = view.node(node_id)
     cluster = view.cluster()
     if found is None or cluster is None:
-        raise InvalidRequest("This node was removed from the cluster.", ErrorCode.NOT_FOUND)
+        raise InvalidRequest(NODE_REMOVED, ErrorCode.NOT_FOUND)
     if key_id_of_request(csr_pem) != node_id:
         raise AccessDenied("A node must keep its key. To get a new one, leave and join again.")
     certificate_pem = issue_node_certificate(

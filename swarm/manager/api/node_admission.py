@@ -10,17 +10,13 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.raft import check_sender
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
-from swarm.model.rejections import NO_LONGER_A_MANAGER
+from swarm.model.rejections import NO_LONGER_A_MANAGER, NODE_REMOVED
 from swarm.model.roots import split_pem
 from swarm.security.certificates import Role, verify_chain
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 
 _CATCH_UP_S = 2.0
-_REMOVED = (
-    "This node was removed from the swarm. Run `swarmctl leave --force` on it, then join it again "
-    "with a token."
-)
 
 
 @dataclass
@@ -48,7 +44,7 @@ class NodeAdmission:
             raise
         if not self._is_admitted(node_id, method):
             is_known = self.manager.store.node(node_id) is not None
-            raise AccessDenied(NO_LONGER_A_MANAGER if is_known else _REMOVED)
+            raise AccessDenied(NO_LONGER_A_MANAGER if is_known else NODE_REMOVED)
 
     def watch_call(self, context: Context, method: str) -> Callable[[], bool]:
         """Return a function that says if an admitted call may continue."""

@@ -304,6 +304,8 @@ class SessionUp:
 class SessionDown:
     reason: str
     refused: bool
+    # The addresses of all managers that the agent knows.
+    managers: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)

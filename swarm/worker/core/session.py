@@ -446,7 +446,7 @@ class Session:
                 address for address in self._all_managers() if address != self._manager
             ]
         self._end_session()
-        self._out.append(effects.SessionDown(reason, refused))
+        self._out.append(effects.SessionDown(reason, refused, self._all_managers()))
         self._connect_at = now + self._backoff_s * (0.5 + self._rng.random())
         self._backoff_s = min(self._backoff_s * 2, self._backoff_max_s)
 

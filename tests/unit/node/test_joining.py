@@ -30,6 +30,7 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import join_server_credentials
 from swarm.security.tokens import generate_token
 
+_VALID_PEM = create_root("c1", now=datetime.now(UTC)).certificate_pem
 _NOWHERE = "failed to connect to all addresses; last error: UNKNOWN: ipv4:10.0.0.1:2377: "
 
 
@@ -74,7 +75,7 @@ async def test_manager_error_wins_over_connection_error(
     monkeypatch.setattr(joining, "manager_channel", lambda address, *_: nullcontext(address))
     monkeypatch.setattr(joining, "CertificatesStub", manager)
     monkeypatch.setattr(joining, "ManagersStub", manager)
-    bundle = NodeBundle(create_request().key_pem, b"", b"")
+    bundle = NodeBundle(create_request().key_pem, _VALID_PEM, b"")
     managers = sorted(["m1", "nowhere"], key=lambda address: address == last)
     with pytest.raises(JoinError, match="m1: no leader"):
         await renew_certificate(bundle, managers)
@@ -117,7 +118,7 @@ async def test_renewal_skips_a_manager_with_a_wrong_clock(
 
     monkeypatch.setattr(joining, "manager_channel", lambda address, *_: nullcontext(address))
     monkeypatch.setattr(joining, "CertificatesStub", manager)
-    before = NodeBundle(keys.key_pem, b"", b"")
+    before = NodeBundle(keys.key_pem, _VALID_PEM, b"")
     renewed = await renew_certificate(before, ["m1", "m2"])
     assert validity_of(renewed.certificate_pem)[0] < now
     wrong = "the clock of m1 or of this machine is wrong: this machine's clock is 24 hours behind"
