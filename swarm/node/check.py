@@ -27,6 +27,7 @@ from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError
 from swarm.node.listeners import check_ports_free, listen_on
+from swarm.node.runc_escapes import warn_of_escapes
 from swarm.node.state import StateFolder
 from swarm.worker.builds.sandbox import list_missing_programs
 from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
@@ -90,6 +91,8 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
     yield _check_address(config)
     yield _check_ports(config)
     yield from _check_runtimes(config.runtime, config.state_dir)
+    if (runc := shutil.which("runc")) and (escapes := warn_of_escapes(Path(runc))):
+        yield _warning("runc", escapes)
     if os.geteuid() == 0:
         yield check_volume_programs()
 
