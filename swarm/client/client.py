@@ -10,14 +10,13 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import chain
 from typing import Any, Generic, Self, TypeVar
 
 from swarm import api
 from swarm.client.connection import Connection, retry_on_conflict
-from swarm.client.contexts import choose_name, find_managers, save_root
-from swarm.client.endpoints import Endpoint
+from swarm.client.contexts import DEFAULT, choose_name, find_managers, save_token
+from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.client.errors import SwarmError
 from swarm.model.acting import claimed_name
 from swarm.model.limits import HANG_TIMEOUT_S, REPOSITORY_WORK_S_MAX
@@ -77,18 +76,38 @@ class Client(Connection):
         hosts: Sequence[str] = (),
         context: str = "",
         short_lived: bool = False,
+        warn: Callable[[str], None] = lambda _warning: None,
     ) -> Self:
         """Return a client for the cluster that swarmctl would connect to.
 
-        `hosts` and `context` correspond to the `-H` and `--context` flags.
+        `hosts` and `context` correspond to the `-H` and `--context` flags. A context follows the
+        managers' addresses. SWARM_TOKEN can't be rewritten, so `warn` is called if it is outdated.
         """
         endpoints, credentials = find_managers(environment, hosts, context)
         is_remote = not any(endpoint.is_unix for endpoint in endpoints)
         acts_for = claimed_name(environment, has_token=is_remote)
         client = cls(endpoints, credentials, short_lived=short_lived, acts_for=acts_for)
-        client._on_new_root = partial(
-            save_root, environment, choose_name(environment, hosts, context)
-        )
+        name = choose_name(environment, hosts, context)
+        first_addresses = list(credentials.manager_addresses) if credentials else []
+        is_given = hosts or environment.get("SWARM_HOST")
+        follows_token = not is_given and [one.name for one in endpoints] == first_addresses
+
+        def adopt_token(token: api.Credentials) -> None:
+            # With -H, the answer may come from a restored copy of the cluster.
+            addresses = token.manager_addresses if follows_token else first_addresses
+            save_token(environment, name, token, addresses)
+            if not follows_token:
+                return
+            current = parse_endpoints(token.manager_addresses)
+            # Endpoints are only added, because calls in progress know theirs by its position.
+            client.endpoints += [one for one in current if one not in client.endpoints]
+            if name == DEFAULT and set(token.manager_addresses) != set(first_addresses):
+                warn(
+                    "The managers have changed since SWARM_TOKEN was created. Create a new token, "
+                    f"or set SWARM_HOST={','.join(token.manager_addresses)}."
+                )
+
+        client._on_token_update = adopt_token
         return client
 
 

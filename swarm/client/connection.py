@@ -115,7 +115,7 @@ class Connection:
         self._acts_for = acts_for
         self._acts_as: Visitor | None = None
         self._accepts_local = False
-        self._on_new_root: Callable[[api.Credentials], None] | None = None
+        self._on_token_update: Callable[[api.Credentials], None] | None = None
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
         self._answered = False
@@ -158,7 +158,7 @@ class Connection:
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
         other._acts_as = acts_as or self._acts_as  # noqa: SLF001
         other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
-        other._on_new_root = self._on_new_root  # noqa: SLF001
+        other._on_token_update = self._on_token_update  # noqa: SLF001
         return other
 
     def call(
@@ -313,7 +313,7 @@ class Connection:
             self._acts_for,
             acts_as=self._acts_as,
             accepts_local=self._accepts_local and endpoint.is_unix,
-            on_new_root=self._on_new_root,
+            on_token_update=self._on_token_update,
         )
 
     def _next_endpoint(self) -> None:

@@ -62,8 +62,13 @@ def choose_name(environment: Mapping[str, str], hosts: Sequence[str], context_na
     return context_name or (DEFAULT if hosts else current_name(environment))
 
 
-def save_root(environment: Mapping[str, str], name: str, credentials: api.Credentials) -> None:
-    """Store a token with its new root, so that the old key can't be used to pose as a manager.
+def save_token(
+    environment: Mapping[str, str],
+    name: str,
+    credentials: api.Credentials,
+    addresses: Sequence[str],
+) -> None:
+    """Store a token with the cluster's current root and addresses.
 
     If the context can't be written, the next command tries again.
     """
@@ -72,9 +77,12 @@ def save_root(environment: Mapping[str, str], name: str, credentials: api.Creden
 
     with suppress(OSError, SwarmError):
         # The context may have been created again with another token since this process read it.
-        if read_token(load(environment, name).token, name).key_pem == credentials.key_pem:
+        saved = read_token(load(environment, name).token, name)
+        if saved.key_pem == credentials.key_pem:
+            saved.root_certificate_pem = credentials.root_certificate_pem
+            saved.manager_addresses[:] = addresses
             with open_atomic(contexts_dir(environment) / name / TOKEN_FILE, 0o600) as file:
-                file.write(format_token(credentials).encode())
+                file.write(format_token(saved).encode())
 
 
 def current_name(environment: Mapping[str, str]) -> str:

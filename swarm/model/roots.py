@@ -10,6 +10,8 @@ from swarm import api
 # returns the new one in the trailer.
 ROOT_HEADER = "swarm-root"
 NEW_ROOT_TRAILER = "swarm-new-root-bin"
+# Such a client also gets the managers' current addresses, separated by commas (decision 88).
+MANAGERS_TRAILER = "swarm-managers-bin"
 
 _PEM_END = b"-----END CERTIFICATE-----\n"
 _ID_LENGTH = 32

@@ -26,7 +26,7 @@ from swarm.manager.api.join import CertificatesApi, JoinApi, renew_certificate
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.node_admission import NodeAdmission
 from swarm.manager.api.raft import RaftApi
-from swarm.manager.api.roots import offer_new_root
+from swarm.manager.api.roots import offer_token_update
 from swarm.manager.attach import AttachBroker
 from swarm.manager.attention.monitor import ProblemMonitor
 from swarm.manager.attention.notifier import Notifier
@@ -290,7 +290,7 @@ class ManagerServer:
         return self._bundle().identity.cluster_id
 
     def _begin_call(self, context: Context, method: str) -> Callable[[], bool]:
-        offer_new_root(self.manager.store, context)
+        offer_token_update(self.manager.store, context)
         return self._admission.watch_call(context, method)
 
 

@@ -406,23 +406,58 @@ async def test_only_key_and_stored_role_make_a_manager(manager: OneManager, asks
                 assert (await refused(call))[0] is grpc.StatusCode.PERMISSION_DENIED
 
 
+def token_of(user: NodeBundle, *addresses: str) -> str:
+    credentials = api.Credentials(
+        key_pem=user.key_pem,
+        certificate_pem=user.certificate_pem,
+        root_certificate_pem=user.root_pem,
+        manager_addresses=addresses,
+    )
+    return format_token(credentials)
+
+
+def create_context(home: Path, token: str) -> dict[str, str]:
+    """Save the token in a context, and return the environment that chooses it."""
+    environment = {"HOME": str(home), "SWARM_CONTEXT": "lab"}
+    folder = contexts.contexts_dir(environment) / "lab"
+    folder.mkdir(parents=True)
+    (folder / contexts.META_FILE).write_text("{}")
+    (folder / contexts.TOKEN_FILE).write_text(token)
+    return environment
+
+
+async def test_context_follows_the_managers_addresses(manager: OneManager, tmp_path: Path) -> None:
+    assert manager.alice is not None
+    address, gone, new = manager.addresses.node_address, "127.0.0.1:1", "127.0.0.1:3"
+    token, warnings = token_of(manager.alice, gone, address), list[str]()
+
+    def find_endpoints(environment: dict[str, str], **flags) -> list[str]:
+        with Client.from_env(environment, warn=warnings.append, **flags) as client:
+            client.users.get_caller()
+            client.users.get_caller()
+            return [endpoint.name for endpoint in client.endpoints]
+
+    (member,) = manager.store.members()
+    await manager.role.manager.move_member(member, new, member.join_address)
+    context, variables = create_context(tmp_path, token), {"SWARM_TOKEN": token}
+    await asyncio.to_thread(find_endpoints, context, hosts=[address], context="lab")
+    assert contexts.load(context, "lab").token == token
+    assert await asyncio.to_thread(find_endpoints, context) == [gone, address, new]
+    assert await asyncio.to_thread(find_endpoints, context) == [address, new]
+    assert await asyncio.to_thread(find_endpoints, variables | {"SWARM_HOST": address}) == [address]
+    assert not warnings
+    await asyncio.to_thread(find_endpoints, variables)
+    (warning,) = warnings
+    assert f"SWARM_HOST={address},{new}" in warning
+
+
 async def test_old_nodes_and_tokens_last_four_rotations(
     manager: OneManager, tmp_path: Path
 ) -> None:
     assert manager.alice is not None
     join_token, address = manager.token("worker"), manager.addresses.node_address
     worker, _ = await manager.join(join_token)
-    credentials = api.Credentials(
-        key_pem=manager.alice.key_pem,
-        certificate_pem=manager.alice.certificate_pem,
-        root_certificate_pem=manager.alice.root_pem,
-        manager_addresses=[address],
-    )
-    environment = {"HOME": str(tmp_path), "SWARM_CONTEXT": "lab"}
-    folder = contexts.contexts_dir(environment) / "lab"
-    folder.mkdir(parents=True)
-    (folder / contexts.META_FILE).write_text("{}")
-    (folder / contexts.TOKEN_FILE).write_text(format_token(credentials))
+    environment = create_context(tmp_path, token_of(manager.alice, address))
 
     def call_as_alice() -> bytes:
         with Client.from_env(environment) as client:

@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from swarm.cli.framework.errors import print_warnings
+
 if TYPE_CHECKING:
     from swarm.client import Client
 
@@ -33,6 +35,7 @@ class Session:
                 hosts=self.hosts,
                 context=self.context,
                 short_lived=self.short_lived,
+                warn=lambda warning: print_warnings([warning]),
             )
         return self._client
 

@@ -16,7 +16,7 @@ from swarm.client.channels import CallError, StatusCode, parse_response, path_of
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.model.acting import ACTS_AS, ACTS_FOR, Visitor
 from swarm.model.local_calls import ACCEPTS_LOCAL
-from swarm.model.roots import NEW_ROOT_TRAILER, ROOT_HEADER, root_id_of
+from swarm.model.roots import MANAGERS_TRAILER, NEW_ROOT_TRAILER, ROOT_HEADER, root_id_of
 
 _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -35,7 +35,7 @@ class FullChannel:
 
     With `credentials`, it uses mutual TLS. `acts_for` and `acts_as` name the person on whose behalf
     all calls are made. With `accepts_local`, a worker answers for its own containers. If the
-    cluster's root was replaced, the channel updates `credentials` and passes them to `on_new_root`.
+    root or the managers have changed, it updates `credentials` and calls `on_token_update`.
     """
 
     def __init__(
@@ -46,10 +46,11 @@ class FullChannel:
         *,
         acts_as: Visitor | None = None,
         accepts_local: bool = False,
-        on_new_root: Callable[[api.Credentials], None] | None = None,
+        on_token_update: Callable[[api.Credentials], None] | None = None,
     ) -> None:
+        self._target = target
         self._credentials = credentials
-        self._on_new_root = on_new_root
+        self._on_token_update = on_token_update
         self._metadata = ((ACTS_FOR, acts_for),) if acts_for else ()
         if acts_as is not None:
             self._metadata += ((ACTS_AS, acts_as.to_header()),)
@@ -73,15 +74,23 @@ class FullChannel:
             if method.server_streaming:
                 return _translate_stream(send(request, timeout, self._metadata))
             response, call = send.with_call(request, timeout, self._metadata)
-        self._adopt_root(dict[str, Any](call.trailing_metadata() or ()).get(NEW_ROOT_TRAILER))
+        if self._credentials is not None:
+            self._update_token(self._credentials, dict[str, Any](call.trailing_metadata() or ()))
         return response
 
-    def _adopt_root(self, root_pem: bytes | None) -> None:
-        credentials = self._credentials
-        if root_pem and credentials is not None and root_pem != credentials.root_certificate_pem:
+    def _update_token(self, credentials: api.Credentials, trailers: dict[str, bytes]) -> None:
+        known = set(credentials.manager_addresses)
+        root_pem = trailers.get(NEW_ROOT_TRAILER) or credentials.root_certificate_pem
+        addresses = set(trailers.get(MANAGERS_TRAILER, b"").decode().split(",")) - {""} or known
+        # The address that has just worked stays, because the others may be out of our reach.
+        addresses |= known & {self._target}
+        if (root_pem, addresses) != (credentials.root_certificate_pem, known):
             credentials.root_certificate_pem = root_pem
-            if self._on_new_root is not None:
-                self._on_new_root(credentials)
+            credentials.manager_addresses[:] = sorted(
+                addresses, key=lambda a: (a != self._target, a)
+            )
+            if self._on_token_update is not None:
+                self._on_token_update(credentials)
 
     def close(self) -> None:
         self._channel.close()

@@ -61,14 +61,17 @@ def create_next_root(cluster: api.Cluster) -> NewRoot:
     )
 
 
-def offer_new_root(view: View, context: Context) -> None:
-    """Send the newest root to a client that has named a former one.
+def offer_token_update(view: View, context: Context) -> None:
+    """Send a client the managers' addresses, and the newest root if it has named a former one.
 
     Until a rotation has ended, the client needs its old root for managers that haven't renewed.
     """
     cluster = view.cluster()
-    if cluster is None or not cluster.former_roots:
-        return
     named_id = dict(context.invocation_metadata() or ()).get(roots.ROOT_HEADER)
-    if named_id and not roots.is_rotating(cluster) and named_id in [*roots.root_by_id(cluster)][1:]:
-        context.set_trailing_metadata(((roots.NEW_ROOT_TRAILER, cluster.root_certificate_pem),))
+    if cluster is None or not named_id:
+        return
+    addresses = ",".join(member.address for member in view.voters())
+    trailers = [(roots.MANAGERS_TRAILER, addresses.encode())]
+    if not roots.is_rotating(cluster) and named_id in [*roots.root_by_id(cluster)][1:]:
+        trailers.append((roots.NEW_ROOT_TRAILER, cluster.root_certificate_pem))
+    context.set_trailing_metadata(tuple(trailers))
