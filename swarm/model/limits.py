@@ -214,6 +214,8 @@ VOLUME_MARKS_MAX = 2_000
 # A disputed volume names this many nodes. One is enough to make a user choose.
 VOLUME_DISPUTES_MAX = 10
 
+# A node reports only its newest images. Managers assume that it may have older ones too.
+REPORTED_IMAGES_MAX = 2_000
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
 # The limit on a task's status leaves room for 1,000 published ports (40 KiB).
@@ -426,6 +428,7 @@ FROM_NODE = FieldLimits(
         "VolumeMark.name": 255,
     },
     list_items={
+        "NodeImages.digests": REPORTED_IMAGES_MAX,
         "VolumeMarks.marks": VOLUME_MARKS_MAX,
         "VolumeMark.slots": VOLUME_WRITERS_MAX,
         "NodeDescription.routes": ROUTES_MAX,

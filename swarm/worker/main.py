@@ -415,7 +415,7 @@ class Process:
         description.old_kept_bytes = self._old_kept_bytes
         if self._images is not None:
             description.images.address = self._server_address
-            description.images.digests.extend(self._images.store.pinned_digests())
+            description.images.digests.extend(self._images.store.newest_digests())
         description.data_path.CopyFrom(
             self._router.data_path if self._router else self._path_without_router
         )

@@ -221,7 +221,7 @@ class NodeImages(_message.Message):
     """HOST:PORT at which the node serves images over mutual TLS."""
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Ids of the images that are complete on the node."""
+        """Ids of the images that are complete on the node. A full list has only the newest ones."""
 
     def __init__(
         self,

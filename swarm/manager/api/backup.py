@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
-from swarm.manager.core.orchestrator.image_placement import serves_images
+from swarm.manager.core.orchestrator.image_placement import find_holders
 from swarm.manager.core.store import View
 from swarm.manager.core.store.snapshot import StoreImage
 from swarm.manager.image_nodes import ImageNodes
@@ -78,8 +78,7 @@ async def _seal_store(writer: BackupWriter, image: StoreImage) -> AsyncIterator[
 
 def _find_images(view: View) -> tuple[list[str], str]:
     """Return the digests of the images that can be saved, and a warning about the others."""
-    nodes = filter(serves_images, view.nodes())
-    held = {digest for node in nodes for digest in node.description.images.digests}
+    held = {row.id for row in view.images() if any(find_holders(view, row))}
     lacking = [[*row.names, row.id][0] for row in view.images() if row.id not in held]
     warning = f"The backup lacks these images, as their nodes are down: {join_names(lacking)}."
     return [row.id for row in view.images() if row.id in held], warning if lacking else ""

@@ -110,8 +110,10 @@ class NodeImages:
         self._to_keep = digests
         for digest in self._keeping.keys() - set(digests):
             self._keeping.pop(digest).cancel()
+        # Each fetch reads the whole index, which takes too long for thousands of images.
+        held = set(self.store.pinned_digests())
         for digest in digests:
-            if digest not in self._keeping:
+            if digest not in self._keeping and digest not in held:
                 task = self._keeping[digest] = self._background.spawn(self._fetch_replica(digest))
                 task.add_done_callback(partial(self._replica_done, digest))
         if forget:

@@ -18,6 +18,7 @@ from swarm.images.former import is_former, record_names
 from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
 from swarm.images.pieces import PartialBlob
 from swarm.images.room import check_more, check_room
+from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.reference import parse
 from swarm.worker.images.archive import Loaded, load_archive, save_archives, write_uncompressed
 from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused
@@ -64,6 +65,10 @@ class ImageStore:
     def pinned_digests(self) -> list[str]:
         """Return the digests of the cluster-wide images that are fully downloaded to this node."""
         return sorted(set(self.layout.pinned_digests()))
+
+    def newest_digests(self) -> list[str]:
+        """Return as many of the images that arrived last as a node may report."""
+        return sorted(set(self.layout.pinned_digests()[-REPORTED_IMAGES_MAX:]))
 
     def clear_scratch(self) -> None:
         """Delete temporary files left by a crashed agent, but keep resumable downloads."""

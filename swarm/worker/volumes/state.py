@@ -15,7 +15,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
-from swarm.images.layout import ImageDamaged, Layout
+from swarm.images.layout import Descriptor, ImageDamaged, Layout
 from swarm.images.room import check_more
 from swarm.model.messages import copy_with
 from swarm.model.transfers import STATE_REPOSITORY
@@ -126,6 +126,7 @@ async def _link_images(images: NodeImages, digests: Sequence[str], copy: Layout)
     """Fill a layout with hard links to the images' blobs. Return a warning about missing ones."""
     store = images.store
     error_by_digest: dict[str, str] = {}
+    linked: list[Descriptor] = []
 
     def link_image(digest: str) -> None:
         descriptor = store.get_descriptor(digest)
@@ -133,15 +134,15 @@ async def _link_images(images: NodeImages, digests: Sequence[str], copy: Layout)
             if not (path := copy.blob_path(blob)).exists():
                 path.parent.mkdir(parents=True, exist_ok=True)
                 os.link(store.layout.blob_path(blob), path)
-        copy.tag_image(descriptor, "")
+        linked.append({key: value for key, value in descriptor.items() if key != "annotations"})
 
-    await asyncio.to_thread(copy.write_index, [])
     for digest in digests:
         try:
             await images.fetcher.ensure_image(digest)
             await store.layout.run_locked(partial(link_image, digest))
         except (RuntimeFailed, RuntimeRefused, ImageDamaged, FileNotFoundError) as error:
             error_by_digest[digest] = str(error).rstrip(".")
+    await asyncio.to_thread(copy.write_index, linked)
     if not error_by_digest:
         return ""
     names = join_names([digest.partition(":")[2][:12] for digest in error_by_digest])

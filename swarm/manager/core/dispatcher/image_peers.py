@@ -14,7 +14,12 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_held_image, by_image, by_involved_node
+from swarm.manager.core.store.kinds import (
+    by_held_image,
+    by_image,
+    by_involved_node,
+    by_unreported_images,
+)
 from swarm.manager.core.volumes.groups import group_of
 from swarm.model.reference import image_key
 from swarm.model.tasks import is_terminal
@@ -46,12 +51,17 @@ class ImagePeers:
         downloaders = self._downloaders.setdefault(image.id, {})
         downloaders.pop(node_id, None)
         holders = _sample(list(view.find(api.Node, by_held_image, image.id)), node_id)
-        others = {*(node.id for node in holders), *_sample(list(downloaders), node_id)} - {node_id}
+        others = {*(node.id for node in holders), *_sample(list(downloaders), node_id)}
         downloaders[node_id] = now
         peers: list[api.ImagePeerAddress] = []
-        for other in sorted(others, key=lambda other: _hash_pair(node_id, other)):
+        ranked = sorted(others, key=lambda other: _hash_pair(node_id, other))
+        if not any(map(serves_images, holders)):
+            # The image may be too old for the nodes' reports. Its keepers most likely have it.
+            unsure = _sample(list(view.find(api.Node, by_unreported_images, True)), node_id)
+            ranked = [*image.keeper_node_ids, *ranked, *(node.id for node in unsure)]
+        for other in dict.fromkeys(ranked):
             node = view.node(other)
-            if node is not None and serves_images(node):
+            if node is not None and other != node_id and serves_images(node):
                 address = node.description.images.address
                 peers.append(api.ImagePeerAddress(node_id=other, address=address))
         return peers[:PEERS_MAX]

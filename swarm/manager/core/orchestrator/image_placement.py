@@ -1,27 +1,40 @@
 """Choose the nodes that store a replica of each image, so that it survives a node failure.
 
 A node keeps its replicas as long as it is ready. New replicas go to nodes that already have the
-image, and are otherwise spread by rendezvous hashing.
+image, and are otherwise spread by rendezvous hashing. A new image also makes old dangling ones
+expire, or daily builds would pile up in the store and in its backups (decision 88).
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
-from itertools import islice
+from collections.abc import Iterator, Mapping
+from itertools import chain, islice
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View
-from swarm.manager.core.store.kinds import by_held_image
+from swarm.manager.core.store.kinds import (
+    by_dangling,
+    by_held_image,
+    by_image,
+    has_unreported_images,
+)
 from swarm.model.conditions import is_blocked
 from swarm.model.messages import copy_with
+from swarm.model.units import NS_PER_HOUR
 
 COPIES = 2
 # Ranking this many nodes for an image takes less than a millisecond.
 _CANDIDATES_MAX = 200
+# This counts from the image's arrival, because each reboot of a keeper may update its row.
+DANGLING_KEPT_NS = 30 * 24 * NS_PER_HOUR
+# A user has this long to name an old image again after a new build has taken its name.
+_UNCHANGED_NS = 24 * NS_PER_HOUR
+# Each removal is announced to all nodes. The remaining images go with the next new ones.
+_EXPIRIES_PER_PASS = 20
 
 
 class ImagePlacement(Controller):
@@ -32,6 +45,7 @@ class ImagePlacement(Controller):
         self._dirty: dict[str, None] = {}
         # The ids of images with too few replicas, because the cluster has too few nodes.
         self._under_replicated: dict[str, None] = {}
+        self._has_new_image = False
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
         return ctx.now if self._dirty else None
@@ -46,6 +60,7 @@ class ImagePlacement(Controller):
         if isinstance(row, api.Image):
             self._under_replicated.pop(row.id, None)
             self._dirty[row.id] = None
+            self._has_new_image |= change.old is None
         elif isinstance(row, api.Node) and serves_images(change.old) != serves_images(change.new):
             self._dirty.update(dict.fromkeys(view.images_kept_by(row.id)))
             self._dirty.update(self._under_replicated)
@@ -60,6 +75,10 @@ class ImagePlacement(Controller):
                 with self._quarantine.guard(api.TABLE_IMAGE, image_id):
                     self._place_image(ctx.draft, image_id)
         self._dirty.clear()
+        if self._has_new_image:
+            self._has_new_image = False
+            for image in list(islice(_find_expired(ctx.draft, ctx.now_ns), _EXPIRIES_PER_PASS)):
+                ctx.draft.delete(api.TABLE_IMAGE, image.id)
 
     def _place_image(self, draft: Draft, image_id: str) -> None:
         image = draft.image(image_id)
@@ -73,6 +92,17 @@ class ImagePlacement(Controller):
             changed = copy_with(image)
             changed.keeper_node_ids[:] = node_ids
             draft.replace(changed)
+
+
+def _find_expired(view: View, now_ns: int) -> Iterator[api.Image]:
+    """Yield the old images without a name that are in no service's history."""
+    for image in view.find(api.Image, by_dangling, True):
+        meta = image.meta
+        kept_until_ns = max(
+            meta.created_at_ns + DANGLING_KEPT_NS, meta.updated_at_ns + _UNCHANGED_NS
+        )
+        if kept_until_ns < now_ns and not view.find(api.ServiceRevision, by_image, image.id):
+            yield image
 
 
 def _find_candidates(view: View, image: api.Image) -> dict[str, api.Node]:
@@ -100,6 +130,12 @@ def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
 
     others = sorted((node for node in nodes.values() if node.id not in kept), key=preference)
     return [*kept, *(node.id for node in others)][:COPIES]
+
+
+def find_holders(view: View, image: api.Image) -> Iterator[api.Node]:
+    """Yield the nodes that serve the image. A keeper counts if it can't report all its images."""
+    keepers = filter(has_unreported_images, filter(None, map(view.node, image.keeper_node_ids)))
+    return filter(serves_images, chain(keepers, view.find(api.Node, by_held_image, image.id)))
 
 
 def serves_images(row: object) -> bool:

@@ -8,7 +8,7 @@ from functools import cached_property
 
 from swarm import api
 from swarm.manager.core.membership.quorum import count_voters
-from swarm.manager.core.orchestrator.image_placement import serves_images
+from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit
@@ -188,7 +188,7 @@ class Aftermath:
         if image is None or any(other.revision == task.revision for other in kept):
             return None
         left = [n for n in self.before.nodes() if serves_images(n) and n.id not in self.lost_ids]
-        if any(image.id in node.description.images.digests for node in left):
+        if any(node.id not in self.lost_ids for node in find_holders(self.before, image)):
             return None
         is_copied = any(node.id in image.keeper_node_ids for node in left)
         return _stays_down(

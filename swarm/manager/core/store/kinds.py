@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.networks import dns_names_of, parse_subnet
 from swarm.model.reference import image_key
 from swarm.model.rejections import IMAGE_CONFLICT
@@ -103,6 +104,15 @@ def by_awaited_marks(node: api.Node) -> list[bool]:
     return [True] if node.HasField("recovered_from") and not is_silent else []
 
 
+def has_unreported_images(node: api.Node) -> bool:
+    """Return True if the node's list of images is full, so that it may lack older ones."""
+    return len(node.description.images.digests) >= REPORTED_IMAGES_MAX
+
+
+def by_unreported_images(node: api.Node) -> list[bool]:
+    return [True] if has_unreported_images(node) else []
+
+
 def by_held_image(node: api.Node) -> Sequence[str]:
     return node.description.images.digests
 
@@ -141,6 +151,10 @@ def by_port(service: api.Service) -> list[tuple[int, int, int]]:
     return [
         (p.publish_mode, p.protocol, p.published_port) for p in service.ports if p.published_port
     ]
+
+
+def by_dangling(image: api.Image) -> tuple[bool]:
+    return (not image.names,)
 
 
 def by_keeper(image: api.Image) -> Sequence[str]:
@@ -262,6 +276,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_reported_volume,
             by_awaited_marks,
             by_held_image,
+            by_unreported_images,
             by_wireguard_key,
             by_port_fault,
             by_route,
@@ -308,7 +323,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Image,
         api.TABLE_IMAGE,
-        indexes=[by_keeper],
+        indexes=[by_keeper, by_dangling],
         names=lambda image: image.names,
         ids_in_spec=lambda spec: filter(None, [image_id_of(spec.task.container)]),
         name_taken="Another image was given the name {name} meanwhile. Run the command again.",

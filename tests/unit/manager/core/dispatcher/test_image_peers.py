@@ -10,7 +10,10 @@ from swarm.manager.core.dispatcher.image_peers import (
     find_pull_peers,
     has_task_with,
 )
+from swarm.manager.core.orchestrator.image_placement import find_holders
 from swarm.manager.core.store import Draft, Store
+from swarm.model.limits import REPORTED_IMAGES_MAX
+from swarm.model.messages import copy_with
 
 IMAGE = api.Image(id="sha256:1")
 
@@ -60,6 +63,21 @@ def test_peers_are_nodes_that_have_or_download_the_image() -> None:
     store.commit(draft)
     assert asked("b") == {"a"}
     assert asked("d", DOWNLOAD_WINDOW_S + 1) == {"a"}
+
+
+def test_image_too_old_for_the_reports_is_still_found() -> None:
+    store = Nodes()
+    store.put("asker", "other", "former keeper", "keeper")
+    draft = Draft(store)
+    for name in ("former keeper", "keeper"):
+        node = copy_with(store.node(name))
+        node.description.images.digests.extend(map(str, range(REPORTED_IMAGES_MAX)))
+        draft.replace(node)
+    store.commit(draft)
+    image = api.Image(id=IMAGE.id, keeper_node_ids=["asker", "keeper"])
+    peers = ImagePeers().find_peers(image, "asker", store, 0.0)
+    assert [peer.node_id for peer in peers] == ["keeper", "former keeper"]
+    assert [node.id for node in find_holders(store, image)] == ["keeper"]
 
 
 def test_concurrent_requests_do_not_scan_all_nodes() -> None:

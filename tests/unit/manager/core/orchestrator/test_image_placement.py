@@ -5,7 +5,12 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from swarm import api
-from swarm.manager.core.orchestrator.image_placement import COPIES, ImagePlacement, choose_nodes
+from swarm.manager.core.orchestrator.image_placement import (
+    COPIES,
+    DANGLING_KEPT_NS,
+    ImagePlacement,
+    choose_nodes,
+)
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, Store, StoreChange
 from swarm.manager.core.store.objects import wrap
@@ -30,7 +35,7 @@ def settle(store: Store, keepers: ImagePlacement, changes: list[StoreChange]) ->
     for change in changes:
         keepers.ingest_change(change, store, 0.0)
     draft = Draft(store)
-    keepers.run_pass(Mock(draft=draft))
+    keepers.run_pass(Mock(draft=draft, now_ns=0))
     row = draft.image(IMAGE)
     assert row is not None
     for change in draft.changes():
@@ -77,3 +82,20 @@ def test_node_that_has_the_image_is_preferred() -> None:
     rows = [node(f"n{number}") for number in range(9)] + [node("has", IMAGE)]
     nodes = {row.id: row for row in rows}
     assert choose_nodes(api.Image(id=IMAGE, keeper_node_ids=["n4"]), nodes) == ["n4", "has"]
+
+
+def test_new_image_expires_only_old_unused_dangling_ones() -> None:
+    store, keepers = Store(), ImagePlacement(Quarantine())
+    revision = api.ServiceRevision(id="s.1", service_id="s", revision=1)
+    revision.spec.task.container.image = f"app@{IMAGE}"
+    rows = (
+        api.Image(id=IMAGE),
+        api.Image(id="named", names=["a:1"]),
+        api.Image(id="old"),
+        revision,
+    )
+    changes = write(store, *(api.Change(create=wrap(row)) for row in rows))
+    for now_ns, expired in ((DANGLING_KEPT_NS, []), (DANGLING_KEPT_NS + 1, ["old"])):
+        keepers.ingest_change(changes[0], store, 0.0)
+        keepers.run_pass(Mock(draft=(draft := Draft(store)), now_ns=now_ns))
+        assert [change.row.id for change in draft.changes()] == expired
