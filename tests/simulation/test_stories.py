@@ -116,3 +116,13 @@ def test_daily_run_and_rm_stop_growing_after_a_week() -> None:
         world.wait_for_rest()
 
     check_bounded(world, run_and_remove, warm_up=9, rounds=20)
+
+
+def test_agent_forgets_the_specs_of_removed_services() -> None:
+    world = World(workers=0)
+    for number in range(20):
+        world.client.services.create(new_spec(f"db{number}"))
+        world.wait(0.5)
+        world.client.services.remove(f"db{number}")
+        world.wait(0.5)
+    assert sum(kind == "revision" for kind, _ in world.manager_machine.agent.rows) < 15

@@ -41,6 +41,9 @@ FLUSH_RETRY_S = 30.0
 # of a large cluster gets several megabytes.
 _MESSAGES_PER_TURN = 200
 _SHARED_PER_TURN = 16 << 20
+# An agent deletes unused revisions only when it gets all its tasks. They are sent again when it has
+# two revisions for each task and this many more, so the cost for each deployment is constant.
+_SPARE_REVISIONS_MAX = 10
 _NO_STATUSES = api.StatusAck()
 
 
@@ -252,6 +255,11 @@ class Sessions:
         if node is None:
             flush.close[session.id] = "the node was removed from the cluster"
             return 0
+        if (
+            len(session.sent_revisions)
+            > 2 * len(view.tasks_of_node(node.id)) + _SPARE_REVISIONS_MAX
+        ):
+            session.start_over()
         messages: list[SessionSend] = []
 
         def send(message: api.ManagerMessage) -> None:
