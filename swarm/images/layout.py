@@ -239,12 +239,12 @@ class Layout:
         replace_file(self.directory / "index.json", index.encode())
         _sync_folder(self.directory)
 
-    def pin_image(self, descriptor: Descriptor) -> None:
-        """Mark an image as shared across the cluster, which protects it from pruning."""
-        if descriptor["digest"] in self.pinned_digests():
-            return
-        named = {key: value for key, value in descriptor.items() if key != "annotations"}
-        self.write_index([*self.read_index(), {**named, "annotations": {PINNED: "true"}}])
+    def pin_image(self, *descriptors: Descriptor) -> None:
+        """Mark images as shared across the cluster, which protects them from pruning."""
+        pinned = set(self.pinned_digests())
+        if new := {one["digest"]: one for one in descriptors if one["digest"] not in pinned}:
+            marked = ({**one, "annotations": {PINNED: "true"}} for one in new.values())
+            self.write_index([*self.read_index(), *marked])
 
     def keep_only(self, kept: list[Descriptor]) -> int:
         """Delete all other images, even if the disk is full, and return the bytes freed."""

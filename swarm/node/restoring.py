@@ -55,7 +55,7 @@ class Source:
             _link_target(folder.backups / self.target.name, self.target_folder)
         if self.images:
             try:
-                _install_images(self.images, Layout(folder.images))
+                _install_images(self.images, Layout(folder.images), len(self.backup.store.images()))
             except (ImageDamaged, OSError) as error:
                 reason = error.strerror if isinstance(error, OSError) else error
                 raise NodeError(
@@ -192,7 +192,8 @@ def _link_target(place: Path, folder: Path) -> None:
     place.symlink_to(folder)
 
 
-def _install_images(source: Path, layout: Layout) -> None:
+def _install_images(source: Path, layout: Layout, count: int) -> None:
+    """Copy a backup's images into the layout. The backup's store has `count` of them."""
     if source.is_dir():
         downloaded = Layout(source)
         descriptors = downloaded.read_index()
@@ -204,6 +205,5 @@ def _install_images(source: Path, layout: Layout) -> None:
     else:
         from swarm.worker.images.archive import load_archive
 
-        descriptors = [image.descriptor for image in load_archive(layout, source)]
-    for descriptor in descriptors:
-        layout.pin_image(descriptor)
+        descriptors = [image.descriptor for image in load_archive(layout, source, count)]
+    layout.pin_image(*descriptors)

@@ -49,9 +49,11 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
         self, request: api.SaveImageRequest, context: Context
     ) -> AsyncIterator[api.SaveImageResponse]:
         images: dict[str, list[str]] = {}
+        held = set(self._store.pinned_digests())
         for reference in request.references:
             name, _, digest = reference.rpartition("=")
-            await self._fetcher.ensure_image(digest)
+            if digest not in held:
+                await self._fetcher.ensure_image(digest)
             names = images.setdefault(digest, [])
             names += [name] if name else []
         async with self._store.scratch_dir() as folder:

@@ -46,7 +46,9 @@ class Loaded:
     names: list[str]
 
 
-def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
+def load_archive(
+    layout: Layout, archive: Path, images_max: int = IMAGES_PER_ARCHIVE_MAX
+) -> list[Loaded]:
     """Copy an archive's blobs into the layout, and return its images.
 
     Raise ImageDamaged for an invalid archive, or OSError for a disk error.
@@ -61,9 +63,9 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
             # Newer `docker save` archives contain both Docker and OCI manifests. Prefer OCI, which
             # preserves the registry's digests.
             if "index.json" in names and "oci-layout" in names:
-                return _load_oci(layout, source)
+                return _load_oci(layout, source, images_max)
             if "manifest.json" in names:
-                return _load_docker(layout, source)
+                return _load_docker(layout, source, images_max)
     except tarfile.ReadError:
         raise ImageDamaged("it is not a tar archive, or it is incomplete") from None
     except (tarfile.TarError, *DAMAGED_STREAM, *MALFORMED) as error:
@@ -105,7 +107,7 @@ class _Archive:
         return json.loads(self.open(name).read(IMAGE_CONFIG_BYTES_MAX))
 
 
-def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
+def _load_docker(layout: Layout, source: _Archive, images_max: int) -> list[Loaded]:
     loaded: list[Loaded] = []
 
     @functools.cache
@@ -113,7 +115,7 @@ def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
         digest, size = layout.write_blob(source.open(name))
         return {"mediaType": LAYER_TYPE, "digest": digest, "size": size}
 
-    for image in _limit_images(source.read_json("manifest.json")):
+    for image in _limit_images(source.read_json("manifest.json"), images_max):
         layers = list(map(copy_layer, image["Layers"] or ()))
         descriptor = write_manifest(layout, source.open(image["Config"]), layers)
         layout.read_image(descriptor)
@@ -121,9 +123,9 @@ def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
     return loaded
 
 
-def _limit_images(images: list[Any]) -> list[Any]:
-    if len(images) > IMAGES_PER_ARCHIVE_MAX:
-        raise ImageDamaged(f"it has more than {IMAGES_PER_ARCHIVE_MAX} images")
+def _limit_images(images: list[Any], images_max: int) -> list[Any]:
+    if len(images) > images_max:
+        raise ImageDamaged(f"it has more than {images_max} images")
     return images
 
 
@@ -179,9 +181,9 @@ def _open_layer(layout: Layout, blob: str, diff_id: str) -> Generator[BinaryIO]:
         raise ImageDamaged(f"layer {blob} can't be decompressed ({error})") from None
 
 
-def _load_oci(layout: Layout, source: _Archive) -> list[Loaded]:
+def _load_oci(layout: Layout, source: _Archive, images_max: int) -> list[Loaded]:
     loaded: list[Loaded] = []
-    for descriptor in _limit_images(source.read_json("index.json")["manifests"]):
+    for descriptor in _limit_images(source.read_json("index.json")["manifests"], images_max):
         _copy_manifest(layout, source, descriptor, needed=True)
         layout.read_image(descriptor)
         annotations: dict[str, str] = descriptor.get("annotations") or {}

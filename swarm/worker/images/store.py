@@ -143,8 +143,7 @@ class ImageStore:
         if not images:
             raise ImageDamaged("it contains no image")
         known = self.layout.pinned_digests()
-        for one in loaded:
-            self.layout.pin_image(one.descriptor)
+        self.layout.pin_image(*(one.descriptor for one in loaded))
         record_names(self.layout, (image for image in images if image.id not in known))
         return images
 
@@ -195,7 +194,9 @@ class ImageStore:
     async def save(self, images: Sequence[tuple[str, list[str]]], archive: Path) -> None:
         """Export images, given as (digest, names) pairs, to an archive."""
         try:
-            found = [(self.get_descriptor(digest), names) for digest, names in images]
+            # A cluster's backup can have thousands of images, so the index is read only once.
+            known = {one["digest"]: one for one in self.layout.read_index()}
+            found = [(known.get(key) or self.get_descriptor(key), names) for key, names in images]
             await asyncio.to_thread(save_archives, self.layout, found, archive)
         except ImageDamaged as error:
             raise RuntimeFailed(f"cannot save the image: {error}") from None

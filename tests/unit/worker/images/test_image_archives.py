@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from swarm.images.layout import ImageDamaged, Layout
+from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.manifests import INDEX_TYPES
 from swarm.worker.api.image_peers import piece_to_send
 from swarm.worker.images.archive import load_archive, name_loaded, save_archives
@@ -323,3 +324,9 @@ async def test_piece_beyond_a_blob_is_not_taken_for_damage(layout: Layout):
     digest, _ = layout.write_blob(io.BytesIO(b"one piece"))
     with pytest.raises(RuntimeRefused, match="has no piece 1"):
         piece_to_send(ImageStore(layout), digest, 1)
+
+
+def test_node_with_too_many_images_reports_the_newest(layout: Layout) -> None:
+    digests = [f"sha256:{number:064}" for number in range(REPORTED_IMAGES_MAX + 1)]
+    layout.pin_image(*({"digest": digest} for digest in digests))
+    assert ImageStore(layout, lambda: None).newest_digests() == digests[1:]
