@@ -255,10 +255,8 @@ class Sessions:
         if node is None:
             flush.close[session.id] = "the node was removed from the cluster"
             return 0
-        if (
-            len(session.sent_revisions)
-            > 2 * len(view.tasks_of_node(node.id)) + _SPARE_REVISIONS_MAX
-        ):
+        revisions_max = 2 * len(view.tasks_of_node(node.id)) + _SPARE_REVISIONS_MAX
+        if len(session.sent_revisions) > revisions_max:
             session.start_over()
         messages: list[SessionSend] = []
 
