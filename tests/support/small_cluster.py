@@ -172,6 +172,10 @@ class SmallCluster:
         self.reconciler.record_heartbeat(api.NodeHeartbeat(node_id=name, goodbye=True), self.now)
         self.run()
 
+    def announce_shutdown(self, name: str) -> None:
+        kind, block = api.CONDITION_KIND_SHUTDOWN, api.CONDITION_EFFECT_BLOCK
+        self.change_node(name, lambda row: row.description.conditions.add(kind=kind, effect=block))
+
     def change_node(self, name: str, change: Callable[[api.Node], None]) -> None:
         node = api.Node()
         node.CopyFrom(self.store.node(name))

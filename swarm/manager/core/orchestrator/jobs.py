@@ -19,9 +19,18 @@ from swarm.manager.core.orchestrator.eviction import (
 from swarm.manager.core.orchestrator.update import Progress, Rollouts
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.filters import why_unfit
+from swarm.manager.core.store import is_down
+from swarm.model.conditions import is_shutting_down
 from swarm.model.modes import is_per_node
 from swarm.model.schedules import is_of_current_run
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.tasks import (
+    SlotKey,
+    has_process,
+    is_desired_running,
+    is_interrupted,
+    is_terminal,
+    slot_key,
+)
 
 
 def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
@@ -104,11 +113,20 @@ def _reconcile_on_node(
             slots.stop_task(ctx, occupant)
         return
     assert node is not None, "only a node that is there keeps tasks"
+    if occupant is not None and _awaits_boot(node, occupant):
+        return
     fits = why_unfit(node, demand) is None
     if occupant is not None and is_desired_running(occupant):
         global_.reconcile_current(ctx, service, key, occupant, fits=fits)
     elif fits and not _gave_up(ctx, occupant):
         slots.replace_task(ctx, service, key, occupant)
+
+
+def _awaits_boot(node: api.Node, task: api.Task) -> bool:
+    """Return True if a shutdown interrupts the task. Without it, the job would count as done."""
+    if is_interrupted(task):
+        return is_shutting_down(node) or is_down(node)
+    return is_shutting_down(node) and has_process(task)
 
 
 def _latest_attempt(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:

@@ -16,10 +16,11 @@ from swarm.manager.core.orchestrator.eviction import (
     can_keep_running,
 )
 from swarm.manager.core.orchestrator.work_queue import Intent
+from swarm.model.containers import is_one_off
 from swarm.model.tasks import SlotKey, is_desired_running
 from swarm.model.units import NS_PER_SECOND
 
-# A node that returns has this long to report which of its tasks have ended. These tasks are then
+# A node that returns has this long to report which of its tasks have ended. Services' tasks are
 # replaced whatever their restart policy, because 0.2.0 reports a reboot as an ordinary exit.
 REPORT_WAIT_NS = 3 * NS_PER_SECOND
 
@@ -53,6 +54,14 @@ def resolve_stranded(
             return False
         ctx.delete_task(new)
         slots.reinstate_outgoing(ctx, key)
+    elif new.revision == old.revision and _has_run_once(ctx, old):
+        ctx.delete_task(new)
     elif slots.stranded_task(ctx, tasks) is None:
         slots.stop_task(ctx, old)
     return True
+
+
+def _has_run_once(ctx: PassContext, task: api.Task) -> bool:
+    """Return True if the task is a container without `--restart`, and has ended for good."""
+    spec = ctx.draft.spec(task.service_id, task.revision)
+    return spec is not None and is_one_off(spec) and slots.gave_up(ctx, task)

@@ -233,16 +233,11 @@ def test_longer_heartbeat_gives_a_restart_more_time(cluster):
     assert "back within 90 s" in explained(cluster, node="a").note
 
 
-def announce_shutdown(cluster, name: str) -> None:
-    condition = {"kind": api.CONDITION_KIND_SHUTDOWN, "effect": api.CONDITION_EFFECT_BLOCK}
-    cluster.change_node(name, lambda row: row.description.conditions.add(**condition))
-
-
 def test_other_nodes_take_over_from_a_shutdown(cluster):
     cluster.create_service("web", cluster.spec(3))
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
-    announce_shutdown(cluster, "a")
+    cluster.announce_shutdown("a")
     cluster.obey()
     assert len(cluster.running("web")) == 3
     assert "a" not in cluster.spread("web") | cluster.spread("agent")
@@ -253,7 +248,7 @@ def test_shutdown_moves_no_container_without_restart(cluster):
     cluster.create_service("db", new_container_spec())
     cluster.obey()
     (task,) = cluster.running("db")
-    announce_shutdown(cluster, task.node_id)
+    cluster.announce_shutdown(task.node_id)
     assert cluster.tasks("db") == [task]
 
 
@@ -283,3 +278,13 @@ def test_interruption_fails_no_update(cluster):
         cluster.pass_time(6)
         cluster.obey()
     assert cluster.store.service("db").update.state == api.UPDATE_STATE_COMPLETED
+
+
+def test_late_report_repeats_no_container_without_restart(cluster):
+    spec = new_container_spec()
+    spec.task.placement.CopyFrom(pinned().task.placement)
+    old = strand(cluster, spec)
+    cluster.revive("a")
+    cluster.report(old, api.TASK_STATE_FAILED)
+    cluster.pass_time(10)
+    assert [task.id for task in cluster.tasks("db")] == [old.id]

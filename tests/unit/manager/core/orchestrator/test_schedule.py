@@ -328,3 +328,21 @@ def test_stopped_run_does_not_resolve_a_failure(jobs):
     assert describe_schedule_problem(jobs.row).startswith("Run 1 failed")
     jobs.finish()
     assert not describe_schedule_problem(jobs.row)
+
+
+def test_global_run_waits_for_a_machine_that_reboots(jobs):
+    jobs.deploy(job("manual", total=None))
+    jobs.run_by_hand()
+    jobs.obey()
+    jobs.announce_shutdown("a")
+    jobs.report(*jobs.store.tasks_of_node("a"), api.TASK_STATE_SHUTDOWN)
+    jobs.say_goodbye("a")
+    jobs.finish()
+    assert jobs.row.run.state == api.RUN_STATE_RUNNING
+    jobs.change_node("a", lambda row: row.description.ClearField("conditions"))
+    jobs.revive("a")
+    jobs.pass_time(2)
+    jobs.obey()
+    assert [task.node_id for task in jobs.working()] == ["a"]
+    jobs.finish()
+    assert jobs.row.run.state == api.RUN_STATE_SUCCEEDED
