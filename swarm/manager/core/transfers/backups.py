@@ -94,7 +94,14 @@ def _follows_plan(ctx: PassContext, record: api.VolumeRecord) -> bool:
     return False
 
 
+def _is_booting(view: View) -> bool:
+    """Return True if not even the leader's agent has connected, as after a night without power."""
+    return all(map(is_down, view.nodes()))
+
+
 def _must_defer(view: View, rows: Sequence[api.Transfer]) -> bool:
+    if _is_booting(view):
+        return True
     waiting = view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_WAITING)
     return len(waiting) >= _WAITING_MAX and any(waits_for(view, row) for row in rows)
 
@@ -134,7 +141,8 @@ def start_state_backup_if_due(ctx: PassContext, target_id: str) -> int | None:
         return due_ns
     # The state comes after the volumes, so that its records name their newest backups.
     others = (row for row in view.rows(api.Transfer) if is_backup(row) and not has_ended(row))
-    if now_ns < due_ns + _STATE_PATIENCE_NS and next(others, None) is not None:
+    is_early = now_ns < due_ns + _STATE_PATIENCE_NS and next(others, None) is not None
+    if is_early or _is_booting(view):
         return now_ns + _DEFER_NS
     view.create(new_state_backup(view, ctx.ids.new(), target))
     return None

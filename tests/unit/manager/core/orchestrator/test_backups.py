@@ -163,6 +163,18 @@ def test_first_target_backs_up_the_stack_and_then_the_state(blog) -> None:
     assert not list_problems(blog)
 
 
+def test_backup_missed_while_all_were_off_waits_for_a_node(blog) -> None:
+    blog.change_target(schedule="0 * * * *")
+    for name in "abc":
+        blog.say_goodbye(name)
+    skip_hours(blog, 2)
+    assert not blog.store.rows(api.Transfer)
+    blog.silent.clear()  # The nodes return together, as the only machine of a cluster would.
+    blog.pass_time(11)
+    blog.work()
+    assert blog.coverage().is_recent
+
+
 def test_state_waits_for_the_volumes(blog) -> None:
     blog.change_target(schedule="* * * * *")
     skip_hours(blog, 0.1)
