@@ -636,10 +636,12 @@ class AgentCore:
 
     def _finish_stop_all(self) -> None:
         if self._shutdown:
-            is_done = self._shutdown.is_done(self._tasks.values())
+            # A full disk is no reason to wait. The next boot's id shows what has ended the tasks.
+            is_saving = not (self._journal.is_clean or self._retries.is_failing("save"))
+            is_done = not is_saving and self._shutdown.is_done(self._tasks.values())
         else:
-            is_done = self._stopping_all and not self._tasks
-        if not is_done or self._all_stopped or self._found is None or not self._journal.is_clean:
+            is_done = self._stopping_all and not self._tasks and self._journal.is_clean
+        if not is_done or self._all_stopped or self._found is None:
             return
         self._all_stopped = True
         self._out += self._session.deregister()

@@ -144,7 +144,7 @@ class TaskStateMachine:
         # The failure to report if the agent itself decides to stop the task.
         self._fault: Failure | None = None
         # Says how the task's machine has ended it. Its exit code then means nothing.
-        self._interruption = ""
+        self.interruption = ""
         self._stop_began: float | None = None
         self._waits = False
         self._watches_health = False
@@ -183,10 +183,7 @@ class TaskStateMachine:
     @property
     def needs_machine(self) -> bool:
         """True if the task has processes, or has mounts and links that a reboot would take away."""
-        # A user may have copied files into a container that was only created, so that one stays.
-        is_standalone = self.spec is not None and is_container(self.spec)
-        first = api.TASK_STATE_STARTING if is_standalone else api.TASK_STATE_PREPARING
-        return self.is_stopping or (self.may_run and self.status.state >= first)
+        return self.is_stopping or (self.may_run and self.status.state >= api.TASK_STATE_PREPARING)
 
     @property
     def can_be_attached(self) -> bool:
@@ -249,7 +246,7 @@ class TaskStateMachine:
             case task_messages.Compared(found, interruption):
                 self._compared(found, interruption, now_ns)
             case task_messages.Interrupted(reason):
-                self._interruption = reason
+                self.interruption = reason
             case task_messages.Connected(networks=networks):
                 self._networks = networks
             case task_messages.Admitted():
@@ -333,7 +330,7 @@ class TaskStateMachine:
             self.phase = Phase.ENDED
             self.is_discarded = found is None
         elif interruption and self.needs_machine and not is_running:
-            self.phase, self._interruption = Phase.ENDED, interruption
+            self.phase, self.interruption = Phase.ENDED, interruption
             self._report_stop(now_ns, found.exit.exit_code if found and found.exit else None)
         elif found is None or (
             found.state is ContainerState.CREATED and state >= api.TASK_STATE_RUNNING
@@ -529,7 +526,7 @@ class TaskStateMachine:
 
     @property
     def _to_stop(self) -> bool:
-        return self.withdrawn or bool(self._interruption) or not is_desired_running(self.task)
+        return self.withdrawn or bool(self.interruption) or not is_desired_running(self.task)
 
     @property
     def _is_ending(self) -> bool:
@@ -691,8 +688,9 @@ class TaskStateMachine:
 
     def _report_stop(self, at_ns: int, exit_code: int | None = None) -> None:
         """Report an end that wasn't the task's own, so that no restart policy applies to it."""
-        failure = Failure(self._interruption) if self._interruption else None
-        stays_stopped = failure and self.spec is not None and is_one_off(self.spec)
+        failure = Failure(self.interruption) if self.interruption else None
+        may_have_run = self.status.state >= api.TASK_STATE_STARTING
+        stays_stopped = failure and may_have_run and self.spec is not None and is_one_off(self.spec)
         state = api.TASK_STATE_FAILED if stays_stopped else api.TASK_STATE_SHUTDOWN
         self._set_state(state, "shutdown", at_ns, failure, exit_code)
 

@@ -106,3 +106,20 @@ def test_container_without_restart_is_not_run_again(world):
     world.give(events.ShutDown())
     world.pass_time(5)
     assert outcome(world) == (api.TASK_STATE_FAILED, "its machine shut down")
+
+
+def test_full_disk_does_not_delay_a_shutdown(world):
+    start_task(world)
+    world._do_Save = lambda save: events.SaveFailed(save.ticket, "the disk is full")
+    world.give(events.ShutDown())
+    world.pass_time(5)
+    assert world.of(effects.AllStopped)
+    assert outcome(world) == (api.TASK_STATE_SHUTDOWN, "its machine shut down")
+
+
+def test_created_container_is_replaced_after_a_power_cut(world):
+    world.assign("t1", new_container_spec(), desired=api.TASK_STATE_READY)
+    world.pass_time(1)
+    world.crash()
+    start_agent(world, "second")
+    assert outcome(world) == (api.TASK_STATE_SHUTDOWN, "its machine restarted")
