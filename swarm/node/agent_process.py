@@ -127,8 +127,9 @@ class AgentProcess:
             reason = f"cannot start the agent's process ({error.strerror or error})"
             self._handle_event({"event": "failed", "reason": reason})
             return 1
-        # the restarted agent will report the tasks' stop deadlines again
-        self._tasks_end_at.clear()
+        # The new agent reports the deadlines again. A shutdown must not time out before it has.
+        if self._stop_command.get("cmd") != Stop.SHUTDOWN.value:
+            self._tasks_end_at.clear()
         self._send_command(self._config)
         if self._stopping.is_set():
             self._send_command(self._stop_command)

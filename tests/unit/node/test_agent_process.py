@@ -148,3 +148,28 @@ async def test_stop_that_keeps_failing_blocks_no_shutdown(monkeypatch: pytest.Mo
     async with asyncio.timeout(WAIT_S):
         await said.wait()
         await agent.stop(Stop.SHUTDOWN)
+
+
+_CRASHING_AGENT = """
+import json, sys
+from pathlib import Path
+began = Path(json.loads(sys.stdin.readline())["state_dir"]) / "began"
+stopping = {"event": "stopping", "task_id": "t1", "within_s": 3600}
+for event in [{"event": "runtime"}, {"event": "stopped"}] if began.exists() else [stopping]:
+    print(json.dumps(event))
+began.touch()
+"""
+
+
+@pytest.mark.usefixtures("_small_agent")
+async def test_agent_crash_in_a_shutdown_keeps_grace_periods(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys.modules[__name__], "_AGENT", _CRASHING_AGENT)
+    left_s: list[float] = []
+    agent = AgentProcess(
+        {"state_dir": str(tmp_path)}, lambda _: left_s.append(agent._time_left_s())
+    )
+    agent.start()
+    await agent.stop(Stop.SHUTDOWN)
+    assert left_s[1] > agent_process._STOP_TIMEOUT_S
