@@ -411,12 +411,20 @@ class Agent:
         self.deliver(events.LogsEnded(effect.subscription_id, effect.task_id, problem))
 
     async def _attach_client(self, effect: effects.Attach) -> None:
+        request = effect.request
+
+        def why_interrupted() -> str:
+            task = self._core.tasks.get(request.task_id)
+            return task.interruption if task else ""
+
         channel = self._streams.open_side_channel(effect.session)
         if channel is not None:
             async with channel:
                 call = DispatcherStub(channel).Attach()
-                join = execute if effect.request.HasField("exec") else attach
-                await join(self._runtime, effect.request, call, error_text)
+                if request.HasField("exec"):
+                    await execute(self._runtime, request, call, error_text)
+                else:
+                    await attach(self._runtime, request, call, error_text, why_interrupted)
 
 
 def error_text(error: Exception) -> str:

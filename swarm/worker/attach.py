@@ -23,11 +23,16 @@ _DRAIN_S = 1.0
 
 
 async def attach(
-    runtime: port.Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
+    runtime: port.Runtime,
+    request: api.AttachRequest,
+    call: Call,
+    error_text: ErrorText,
+    why_interrupted: Callable[[], str] = lambda: "",
 ) -> None:
     """Relay a task's stdio until the task exits or the manager ends the call.
 
-    `error_text` converts runtime errors to messages for the user.
+    `error_text` converts runtime errors to messages for the user. `why_interrupted` says how the
+    task's machine has ended it, if it has.
     """
     attached = api.Attached(task_id=request.task_id, attach_id=request.id)
     try:
@@ -47,6 +52,9 @@ async def attach(
 
     async def wait_exit() -> api.AttachExit:
         ended = await runtime.wait(request.task_id)
+        if reason := why_interrupted():
+            # A script would take the exit code 0 for the command's success.
+            return api.AttachExit(exit_code=ended.exit_code or None, message=reason)
         return api.AttachExit(exit_code=ended.exit_code, message=ended.message)
 
     await _bridge_stdio(call, attachment, send_all())

@@ -172,6 +172,6 @@ def _follow_until_exit(client: Client, service_id: str) -> ExitStatus:
     """Follow the container's log until the container exits, even across a manager failover."""
     status = LogFollower(client, service_id).wait_for_exit().status
     code = status.container.exit_code if status.container.HasField("exit_code") else None
-    # An error together with exit code 0 means that the container failed to start.
+    # An error with exit code 0 means that the container failed to start or was interrupted.
     never_ran = code == 0 and bool(status.err)
     return ExitStatus(None if never_ran else code, status.err or ("" if code else status.message))

@@ -57,7 +57,7 @@ class AttachMethods(ControlRequests):
                 no_code = output.HasField("exit") and not output.exit.HasField("exit_code")
                 if no_code and not is_exec:
                     # There is no exit code, so use the task's status to explain why the container
-                    # never ran.
+                    # never ran or was interrupted.
                     await self._wait_until_ended(task_id, _OUTPUT_GRACE_S)
                     output = api.AttachOutput(exit=_stored_exit(self.store.task(task_id)))
                 yield output
@@ -111,6 +111,8 @@ def _stored_exit(task: api.Task | None) -> api.AttachExit:
     if task is None:
         return api.AttachExit(message="the container was removed")
     end = api.AttachExit(message=task.status.err or task.status.message)
-    if task.status.container.HasField("exit_code"):
-        end.exit_code = task.status.container.exit_code
+    container = task.status.container
+    # With an error, such as a shutdown of the machine, the exit code 0 is no success.
+    if container.HasField("exit_code") and (container.exit_code or not task.status.err):
+        end.exit_code = container.exit_code
     return end

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from typing import cast
+from unittest.mock import AsyncMock, MagicMock
 
 import grpc.aio
 
@@ -16,7 +17,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 )
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.worker.attach import Call, attach
-from swarm.worker.runtime.port import Attachment, LogLine
+from swarm.worker.runtime.port import Attachment, Exit, LogLine
 from tests.support.fake_runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
 
@@ -67,6 +68,15 @@ async def test_detach_during_output_is_no_runtime_error() -> None:
 
     await asyncio.wait_for(attach(Runtime(), REQUEST, cast("Call", Left()), words), WAIT_S)
     assert not faults
+
+
+async def test_interrupted_task_does_not_report_success() -> None:
+    runtime, sent = AsyncMock(logs=MagicMock()), asyncio.Event()
+    runtime.attach.return_value, runtime.wait.return_value = None, Exit(0, 0)
+    call = AsyncMock(add_done_callback=MagicMock(), read=sent.wait)
+    call.done_writing.side_effect = sent.set
+    await asyncio.wait_for(attach(runtime, REQUEST, call, str, lambda: "a reboot"), WAIT_S)
+    call.write.assert_called_with(api.AttachOutput(exit=api.AttachExit(message="a reboot")))
 
 
 async def test_task_does_not_wait_for_vanished_manager() -> None:
