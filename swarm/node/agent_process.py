@@ -13,6 +13,8 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Any
 
+from swarm.model.limits import HANG_TIMEOUT_S
+
 log = logging.getLogger(__name__)
 
 _BACKOFF_FIRST_S = 0.2
@@ -45,6 +47,7 @@ class AgentProcess:
         # Maps the id of each stopping task to the event loop time at which its grace period ends.
         self._tasks_end_at: dict[str, float] = {}
         self._progress_at = 0.0
+        self._is_starting = True  # The agent's process hasn't sent an event yet.
         self._failure = ""
 
     def start(self) -> None:
@@ -73,6 +76,8 @@ class AgentProcess:
         if self._supervisor is None:
             return
         self._progress_at = asyncio.get_running_loop().time()
+        if self._has_tasks_to_stop and self._is_starting:
+            self._progress_at += HANG_TIMEOUT_S
         while not self._supervisor.done() and (left_s := self._time_left_s()) > 0:
             await asyncio.wait({self._supervisor}, timeout=min(left_s, _STOP_TIMEOUT_S))
         if not self._supervisor.done():
@@ -142,10 +147,12 @@ class AgentProcess:
                 log.warning("the agent sent something that is not JSON")
             else:
                 self._handle_event(event)
+        self._is_starting = True
         return await self._process.wait()
 
     def _handle_event(self, event: dict[str, Any]) -> None:
         """Process an event from the agent. A repeated failure is logged only once."""
+        self._is_starting = False
         failure = str(event.get("reason", "")) if event.get("event") == "failed" else ""
         if failure and failure != self._failure:
             log.error("The agent can't work: %s. It tries again.", failure.rstrip("."))

@@ -173,3 +173,16 @@ async def test_agent_crash_in_a_shutdown_keeps_grace_periods(
     agent.start()
     await agent.stop(Stop.SHUTDOWN)
     assert left_s[1] > agent_process._STOP_TIMEOUT_S
+
+
+@pytest.mark.usefixtures("_small_agent")
+async def test_agent_that_still_starts_gets_to_stop_its_tasks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agent_process, "_STOP_TIMEOUT_S", 0.001)
+    (tmp_path / "task").write_text("0")
+    (tmp_path / "mended").touch()
+    agent = AgentProcess({"state_dir": str(tmp_path)}, lambda _: None)
+    agent.start()
+    await agent.stop(Stop.LEAVE)
+    assert not (tmp_path / "task").exists()
