@@ -431,7 +431,8 @@ class Process:
 
     def _end_unconfirmed(self) -> None:
         if not self._end.is_set():
-            log.warning("The managers haven't confirmed the restart. They may replace the tasks.")
+            warning = "The managers haven't confirmed the restart. They may replace the tasks."
+            self._on_notice(effects.Warn(warning))
             self._end.set()
 
     async def _read_commands(self, stdin: asyncio.StreamReader) -> None:
