@@ -1,7 +1,7 @@
 """What a test needs from the machine, and the Debian package that provides it.
 
-A missing need skips the test, and fails it in CI. `python -m tests.support.needs` prints all
-packages, and `.ci/run` installs them.
+A missing need skips the test, and fails it in CI. `python -m tests.support.needs` prints the
+packages that `.ci/run` installs. With `--vms`, it prints those that only virtual machines need.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import platform
 import shutil
 import socket
 import subprocess
+import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache
@@ -44,7 +45,17 @@ def _system_python_has(module: str) -> Callable[[], bool]:
     return lambda: subprocess.run(command, shell=True, capture_output=True).returncode == 0
 
 
+# The gate doesn't install these.
+VM_NEEDS = {
+    "debootstrap": Need("debootstrap"),
+    "dnsmasq": Need("dnsmasq-base"),
+    "libvirtd": Need("libvirt-daemon-system"),
+    "qemu-img": Need("qemu-utils"),
+    "qemu-system-x86_64": Need("qemu-system-x86"),
+    "ssh": Need("openssh-client"),
+}
 NEEDS = {
+    **VM_NEEDS,
     "root": Need(is_met=lambda: os.geteuid() == 0),
     "ipv6": Need(is_met=_has_ipv6),
     "x86-or-arm": Need(is_met=lambda: platform.machine() in ("x86_64", "aarch64")),
@@ -166,5 +177,6 @@ def _list_packages(packages: Iterable[str]) -> str:
 
 
 if __name__ == "__main__":
-    print(_list_packages(need.debian for need in NEEDS.values()))
-    print(_list_packages(need.conda for need in NEEDS.values()))
+    wanted = VM_NEEDS.keys() if "--vms" in sys.argv else NEEDS.keys() - VM_NEEDS.keys()
+    print(_list_packages(NEEDS[name].debian for name in wanted))
+    print(_list_packages(NEEDS[name].conda for name in wanted))
