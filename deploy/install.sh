@@ -1,7 +1,7 @@
 #!/bin/sh
 # Install swarmd on this machine, with its virtual environment, user, group, folders and systemd unit.
-# Run this as root on Debian, Ubuntu or Fedora. A second run changes nothing. If you run it from a
-# newer release or checkout, it upgrades the node, and tasks keep running.
+# Run this as root on Debian. Ubuntu and Fedora are experimental. A second run changes nothing.
+# If you run it from a newer release or checkout, it upgrades the node, and tasks keep running.
 #
 #   deploy/install.sh --init                         create a new cluster
 #   deploy/install.sh --join TOKEN HOST[:PORT]       join a cluster. If TOKEN is -, read it from stdin
