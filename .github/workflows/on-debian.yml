@@ -11,7 +11,7 @@ on:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 120
     container:
       image: debian:12
       options: --privileged --init --cgroupns=host

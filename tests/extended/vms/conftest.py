@@ -45,6 +45,11 @@ def node(request: pytest.FixtureRequest, manager: Machine, worker: Machine) -> M
     return manager if request.param == "oci" else worker
 
 
+@pytest.fixture
+def other(node: Machine, manager: Machine, worker: Machine) -> Machine:
+    return worker if node is manager else manager
+
+
 @pytest.fixture(scope="session")
 def postgres_image(machines: list[Machine], tmp_path_factory: pytest.TempPathFactory) -> None:
     archive = tmp_path_factory.mktemp("images") / "postgres.tar"

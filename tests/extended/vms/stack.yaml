@@ -8,11 +8,11 @@ services:
     stop_grace_period: 3m
     volumes: ["postgres:/var/lib/postgresql/data"]
     deploy: {placement: *placement}
-  # The first stop takes longer than the 90 seconds that systemd allows by default.
+  # The first stop takes longer than the TimeoutStopSec of swarmd's unit.
   slow:
     image: swarm/demo
     stop_signal: SIGINT
-    stop_grace_period: 4m
+    stop_grace_period: 6m
     ports: ["8081:80"]
     volumes: ["slow:/data"]
     deploy: {placement: *placement}
@@ -21,7 +21,7 @@ services:
       - -c
       - |
         note() { echo "$$1" >>/data/notes; }
-        save() { note "$$1"; grep -q saved /data/notes || sleep 100; note saved; exit; }
+        save() { note "$$1"; grep -q saved /data/notes || sleep 205; note saved; exit; }
         (trap 'note child-got-TERM; exit' TERM; sleep 1d & wait) &
         trap 'save INT' INT
         trap 'save TERM' TERM
@@ -45,4 +45,21 @@ services:
         touch /data/started
         echo first run
         sleep 1d & wait
-volumes: {postgres: {}, slow: {}, job: {}}
+  files:
+    image: swarm/demo
+    stop_grace_period: 3m
+    volumes: ["files:/data"]
+    deploy: {placement: *placement}
+    command:
+      - sh
+      - -c
+      - |
+        trap 'sleep 20; echo saved >>/data/notes; exit' TERM
+        echo started >>/data/notes
+        sleep 1d & wait
+volumes:
+  postgres: {}
+  slow: {}
+  job: {}
+  files:
+    driver_opts: {type: nfs, device: ":/srv/$STACK", o: "addr=$FILE_SERVER,nfsvers=4"}

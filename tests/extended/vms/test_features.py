@@ -26,8 +26,7 @@ def test_container_gets_limits_and_sys_module(manager: Machine, node: Machine) -
     assert int(capabilities.split()[1], 16) & 1 << CAP_SYS_MODULE
 
 
-def test_restore_brings_back_a_volume(manager: Machine, worker: Machine, node: Machine) -> None:
-    other = worker if node is manager else manager
+def test_restore_brings_back_a_volume(manager: Machine, node: Machine, other: Machine) -> None:
     # Kept machines still have the targets of earlier runs.
     name = node.run("echo db$$")
     manager.run(f"""echo a-long-password >password
@@ -40,23 +39,6 @@ def test_restore_brings_back_a_volume(manager: Machine, worker: Machine, node: M
     node.await_page(8080, "after", "data/row")
     manager.run(f"swarmctl volume restore --force {name}")
     node.await_page(8080, "before", "data/row")
-
-
-def test_both_runtimes_share_a_volume_on_nfs(manager: Machine, worker: Machine) -> None:
-    manager.run("""mkdir -p /srv/files; rm -f /srv/files/*
-        echo '/srv/files *(rw,no_root_squash,no_subtree_check)' >/etc/exports
-        systemctl start nfs-server""")
-    options = f'volume-opt=device=:/srv/files,"volume-opt=o=addr={manager.address},nfsvers=4"'
-    manager.run(
-        "swarmctl service create -q --name files --mode global "
-        f"--mount 'src=files,dst=/data,volume-opt=type=nfs,{options}' "
-        "swarm/demo sh -c 'touch /data/$SWARM_NODE; exec demo'"
-    )
-    manager.await_output("ls /srv/files", "manager-1\nworker-1")
-    manager.run("swarmctl service rm files")
-    mounts = "findmnt --types nfs4 || true"
-    eventually(lambda: not manager.run(mounts) + worker.run(mounts), "the volume is unmounted")
-    manager.run("systemctl stop nfs-server")
 
 
 def test_networks_work_behind_firewalld(manager: Machine, worker: Machine) -> None:
@@ -97,13 +79,14 @@ def test_kernel_kills_only_the_leaking_container(manager: Machine, node: Machine
     """The database is the largest process, so by default the kernel would choose it."""
     hold = "dd if=/dev/zero bs=600M count=1 | { head -c 1; exec demo; }"
     manager.create_service("db", node, "-p 8080:8000 --reserve-memory 700M", f"sh -c '{hold}'")
+    assert node.run("cat /proc/$(systemctl show -P MainPID swarmd)/oom_score_adj") == "-500"
     page = eventually(lambda: node.fetch(8080), "the database has its memory")
     processes = "pgrep -x dd; systemctl show -P MainPID swarmd"
     before = node.run(f"dmesg --clear; {processes}")
 
     manager.create_service("leak", node, "-d --restart-condition none", "tail /dev/zero")
     node.await_output("dmesg", "Out of memory: Killed process")
-    manager.await_output("swarmctl service ps --no-trunc leak", "Failed")
+    manager.await_output("swarmctl service ps --no-trunc leak", "out of memory")
 
     assert node.run("dmesg | grep -oP 'Killed process \\d+ \\K\\S+'") == "(tail)"
     assert node.run(processes) == before

@@ -8,14 +8,19 @@ from tests.support.vms.vagrant import Machine, eventually
 
 
 @pytest.mark.usefixtures("postgres_image")
-def test_reboot_stops_tasks_properly(manager: Machine, worker: Machine, node: Machine) -> None:
+def test_reboot_stops_tasks_properly(manager: Machine, node: Machine, other: Machine) -> None:
     # Kept machines still have the volumes of earlier runs.
     stack = node.run("echo stack$$")
     compose = Path(__file__).with_name("stack.yaml").read_bytes()
-    manager.run(f"NODE={node.name} swarmctl stack deploy -d -c - {stack}", stdin=compose)
+    other.run(f"""mkdir /srv/{stack}
+        echo '/srv *(rw,no_root_squash,no_subtree_check)' >/etc/exports
+        systemctl start nfs-server""")
+    variables = f"NODE={node.name} STACK={stack} FILE_SERVER={other.address}"
+    manager.run(f"{variables} swarmctl stack deploy -d -c - {stack}", stdin=compose)
     logs = f"2>&1 swarmctl service logs --raw {stack}"
     node.await_page(8081, "started", "notes")
     node.await_page(8082, node.name)
+    other.await_output(f"cat /srv/{stack}/notes", "started")
     manager.await_output(f"{logs}_job", "first run")
     manager.await_output(f"{logs}_postgres", "ready to accept connections")
     manager.run("swarmctl service create -q --name web --replicas 2 swarm/demo")
@@ -23,11 +28,12 @@ def test_reboot_stops_tasks_properly(manager: Machine, worker: Machine, node: Ma
     assert manager.run(nodes) == "manager-1 worker-1"
 
     with node.rebooting():
-        if node is worker:
+        if node is not manager:
             manager.await_output(nodes, "manager-1 manager-1")
 
     notes = eventually(lambda: node.fetch(8081, "notes"), "the slow service is back")
     assert notes.split() == ["started", "INT", "saved", "started"]
+    other.await_output(f"cat /srv/{stack}/notes", "started\nsaved\nstarted")
     node.await_page(8082, node.name)
     manager.await_output(f"{logs}_job", "second run")
     manager.await_output(f"{logs}_postgres | grep -c 'ready to accept connections'", "2")
