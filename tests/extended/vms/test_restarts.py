@@ -30,6 +30,9 @@ def test_reboot_stops_tasks_properly(manager: Machine, node: Machine, other: Mac
     with node.rebooting():
         if node is not manager:
             manager.await_output(nodes, "manager-1 manager-1")
+            # The slow service still saves, so the replica didn't move because of a lost heartbeat.
+            assert "Down" not in manager.run("swarmctl node ls")
+            manager.await_output("swarmctl service ls -f name=web", "2/2")
 
     notes = eventually(lambda: node.fetch(8081, "notes"), "the slow service is back")
     assert notes.split() == ["started", "INT", "saved", "started"]
@@ -55,6 +58,7 @@ def test_task_serves_while_swarmd_is_stopped(manager: Machine, node: Machine) ->
         assert node.run(f"curl -fsS {node.address}:8080") == page
     finally:
         node.run("systemctl start swarmd")
+    manager.await_output("swarmctl exec web echo reached", "reached")
     node.run("systemctl restart swarmd")
     manager.await_output("swarmctl exec web echo reached", "reached")
     assert node.fetch(8080) == page
