@@ -1,5 +1,6 @@
 """Raises the daemon's priority, so that tasks can't delay its heartbeats or get it killed."""
 
+import ctypes
 import logging
 import os
 import re
@@ -10,6 +11,7 @@ from swarm.model.oom_scores import DAEMON_OOM_SCORE, compute_oom_score
 log = logging.getLogger(__name__)
 
 _NICE = -10
+_MCL_CURRENT, _MCL_ONFAULT = 1, 4
 _OOM_SCORE = Path("/proc/self/oom_score_adj")
 _SESSION = Path("/proc/self/autogroup")
 
@@ -34,6 +36,16 @@ def avoid_oom_killer() -> None:
         _OOM_SCORE.write_text(str(min(DAEMON_OOM_SCORE, int(_OOM_SCORE.read_text()))))
     except OSError:
         log.debug("Can't lower the OOM score, so swarmd may be killed if tasks use up the memory.")
+
+
+def keep_code_in_memory() -> None:
+    """Lock the used pages of all libraries that are loaded by now. Children inherit no lock.
+
+    Before the kernel kills a leaking task, it drops all programs' code and reads it again and
+    again. That can take minutes, and the node would miss its heartbeats.
+    """
+    if ctypes.CDLL(None).mlockall(_MCL_CURRENT | _MCL_ONFAULT) != 0:
+        log.debug("Can't lock memory, so tasks that use up the memory may delay heartbeats.")
 
 
 def choose_oom_score(requested: int = 0, reserved_bytes: int = 0) -> int:

@@ -15,7 +15,12 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarm.host.background import Background
-from swarm.host.priority import avoid_oom_killer, prefer_this_process, prefer_this_session
+from swarm.host.priority import (
+    avoid_oom_killer,
+    keep_code_in_memory,
+    prefer_this_process,
+    prefer_this_session,
+)
 from swarm.host.sockets.listener import allow_many_connections
 from swarm.model.host_access import ALLOW_HELP
 from swarm.model.runtimes import RUNTIME_HELP
@@ -192,6 +197,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
 
     gc.freeze()
     gc.enable()
+    keep_code_in_memory()
     stop = asyncio.Event()
     received: set[signal.Signals] = set()
 

@@ -33,7 +33,7 @@ from contextlib import suppress
 from swarm import api
 from swarm.host.background import Background
 from swarm.host.hardware import describe_platform, describe_resources
-from swarm.host.priority import prefer_this_process
+from swarm.host.priority import keep_code_in_memory, prefer_this_process
 from swarm.host.signals import handle_signal
 from swarm.host.sockets.listener import allow_many_connections
 from swarm.images.layout import Layout
@@ -555,6 +555,7 @@ def main() -> int:
     faulthandler.enable()
     end_with_parent()
     prefer_this_process()
+    keep_code_in_memory()
     logging.getLogger("asyncio").addFilter(_is_worth_logging)
     allow_many_connections()
     try:

@@ -10,6 +10,7 @@ import signal
 import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
+from pathlib import Path
 
 import grpc
 import pytest
@@ -266,6 +267,10 @@ async def test_agent_accepts_ingress_table_of_100_000_tasks(dispatcher, agent):
     assert len(dispatcher.hellos) == 1
 
 
+def read_locked_kib(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmLck:")[2].split()[0])
+
+
 async def test_a_task_from_assignment_to_removal(dispatcher, agent, tmp_path):
     await dispatcher.until(lambda: dispatcher.hellos)
     hello = dispatcher.hellos[0]
@@ -281,6 +286,8 @@ async def test_a_task_from_assignment_to_removal(dispatcher, agent, tmp_path):
     if os.geteuid() == 0:  # Only root may raise a process's priority.
         assert os.getpriority(os.PRIO_PROCESS, agent.process.pid) < 0
         assert os.getpriority(os.PRIO_PROCESS, status.container.pid) == 0
+        assert read_locked_kib(agent.process.pid) > 0
+        assert read_locked_kib(status.container.pid) == 0
     assert dispatcher.histories["t1"] == sorted(dispatcher.histories["t1"])
 
     # Follow the log, because a running task may not have written anything yet.

@@ -85,8 +85,9 @@ def test_kernel_kills_only_the_leaking_container(manager: Machine, node: Machine
     before = node.run(f"dmesg --clear; {processes}")
 
     manager.create_service("leak", node, "-d --restart-condition none", "tail /dev/zero")
-    node.await_output("dmesg", "Out of memory: Killed process")
-    manager.await_output("swarmctl service ps --no-trunc leak", "out of memory")
+    # Docker 26 can miss the kernel's event, and then reports only the exit code.
+    error = "exit (137): out of memory" if node is manager else "exit (137)"
+    manager.await_output("swarmctl service ps --no-trunc leak", error)
 
     assert node.run("dmesg | grep -oP 'Killed process \\d+ \\K\\S+'") == "(tail)"
     assert node.run(processes) == before
