@@ -225,7 +225,7 @@ async def _serve() -> None:
     for fd, request in settings["requests"].items():
         accept = partial(caller.on_connection, api.PipeRequest.FromString(bytes.fromhex(request)))
         listener = socket.socket(fileno=int(fd))
-        await asyncio.start_unix_server(accept, sock=listener, limit=PIPE_CHUNK_BYTES_MAX)
+        await asyncio.start_server(accept, sock=listener, limit=PIPE_CHUNK_BYTES_MAX)
     while await stdin.readline():
         reports.spawn(caller.report_ends())
     os._exit(0)  # The agent has died, and nobody waits for the open pipes.
