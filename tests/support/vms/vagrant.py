@@ -58,6 +58,13 @@ class Host:
 
     folder: Path
 
+    def is_running(self) -> bool:
+        try:
+            pid = int((self.folder / "pid").read_text())
+            return self.folder.samefile(f"/proc/{pid}/cwd")
+        except OSError:
+            return False
+
     def run(self, *command: str, stdin: bytes = b"", check: bool = True) -> str:
         """Run a command in the folder vagrant/, and return its stdout."""
         print(time.strftime("%X"), *command, flush=True)
@@ -116,7 +123,7 @@ def run_machines(part: str, managers: int, workers: int) -> Generator[list[Machi
     names = [f"manager-{n + 1}" for n in range(managers)]
     names += [f"worker-{n + 1}" for n in range(workers)]
     machines = [Machine(host, name, f"192.168.56.{10 + n}") for n, name in enumerate(names)]
-    if (host.folder / "pid").exists() and os.environ.get("KEEP_VMS"):
+    if os.environ.get("KEEP_VMS") and host.is_running():
         host.run("vagrant", "up")
         host.run("vagrant", "rsync")
         for machine in machines:
@@ -181,7 +188,7 @@ ControlPath /run/ssh-%h
 
 
 def _can_boot_with_kvm() -> bool:
-    """Return True if the box's kernel gets as far as looking for its disk. It takes a second."""
+    """Return True if the box's kernel gets as far as looking for its disk."""
     qemu = "timeout 20 qemu-system-x86_64 -accel kvm -cpu host -m 512 -nographic -nic none"
     kernel = ("-kernel", _CACHE / "swarm-box/root/vmlinuz", "-append", "console=ttyS0 panic=-1")
     done = subprocess.run([*qemu.split(), "-no-reboot", *kernel], input=b"", capture_output=True)
