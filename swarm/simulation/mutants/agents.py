@@ -41,14 +41,14 @@ def start_not_saved(real: Real, self: TaskStateMachine) -> bytes:
 
 @mutant(TaskStateMachine._compared)
 def ended_taken_for_created(
-    real: Real, self: TaskStateMachine, found: Found | None, now_ns: int
+    real: Real, self: TaskStateMachine, found: Found | None, interruption: str, now_ns: int
 ) -> None:
     """Plant a bug in which a restarted agent treats an exited container as never started."""
     is_new = self.phase is Phase.UNKNOWN and self.status.state < api.TASK_STATE_RUNNING
     if found is not None and found.state is ContainerState.EXITED and is_new:
         self.phase = Phase.CREATED
     else:
-        real(self, found, now_ns)
+        real(self, found, interruption, now_ns)
 
 
 @mutant(AgentCore._take_task)
