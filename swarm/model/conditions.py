@@ -9,7 +9,7 @@ _ADVICE_BY_KIND = {
     api.CONDITION_KIND_RUNTIME: "Run `swarmd check` on the node.",
     api.CONDITION_KIND_NETWORK: "Run `swarmctl network doctor`.",
     api.CONDITION_KIND_CLOCK: "Switch on NTP on both machines.",
-    api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps`.",
+    api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps NODE`.",
 }
 _CONSEQUENCE_BY_EFFECT = {
     api.CONDITION_EFFECT_AVOID: ", so new tasks prefer other nodes",

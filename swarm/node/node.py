@@ -494,6 +494,8 @@ class Node:
                 self._agent_connected_or_failed.set()
                 if self.manager_server is None:
                     self.identity.remember_manager(str(event.get("manager", "")))
+            case "stopping" if self._is_stopping and event["within_s"]:
+                log.info("Task %s has %.0f s to stop.", event["task_id"], event["within_s"])
             case "warning":
                 log.warning("%s", event.get("message"))
             case _:
