@@ -65,8 +65,8 @@ def test_task_serves_while_swarmd_is_stopped(manager: Machine, node: Machine) ->
 
 
 def test_task_names_restart_after_power_cut(manager: Machine, node: Machine) -> None:
+    node.run("sync")  # This protects the installation, but not the task's files.
     manager.create_service("web", node, "-p 8080:8000")
-    node.run("sync")
     node.host.run("./reach", "halt", node.name)
     node.host.run("vagrant", "up", node.name)
     node.await_page(8080, node.name)
