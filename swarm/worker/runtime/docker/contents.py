@@ -122,11 +122,20 @@ class DockerContents:
         ):
             if response.status == 404:
                 raise PathNotFound(path)
-            # A HEAD response has no body, so there is no error message to read.
             if method == "HEAD" and not response.ok:
-                raise RuntimeFailed(f"cannot copy {path}: {response.reason}")
+                reason = await self._read_error(query) or response.reason
+                raise RuntimeFailed(f"cannot copy {path}: {reason}")
             await raise_for_status(response)
             yield response
+
+    async def _read_error(self, query: dict[str, str]) -> str:
+        """Repeat a failed HEAD request with GET, whose response has a body that says why."""
+        try:
+            async with self._request("GET", "archive", query) as response:
+                await raise_for_status(response)
+        except DockerError as error:
+            return error.message
+        return ""
 
     def _request(self, method: str, noun: str, query: dict[str, str], body: object = None) -> Any:
         return request_engine(
