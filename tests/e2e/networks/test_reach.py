@@ -156,6 +156,37 @@ def test_udp_senders_reach_new_task_after_scaling_to_zero(lab: Lab) -> None:
         )
 
 
+def test_late_udp_answer_does_not_misroute_the_next_ones(lab: Lab) -> None:
+    lab.create_service("web", "-p 8009:9/udp")
+    (task,) = lab.wait_for_tasks("web", 1)
+    entry = next(node for node in lab.nodes if node != task.node)
+    with task.entered():
+        server = socket.socket(type=socket.SOCK_DGRAM)
+
+    with server, lab.outside.connect(entry.address, 8009, udp=True, timeout_s=0.1) as client:
+        server.bind(("", 9))
+        server.settimeout(0.1)
+
+        def ask() -> tuple[str, int] | None:
+            """Return the client's address, once the task sees it and not the proxy's."""
+            with suppress(OSError):
+                client.send(b"question")
+                sender = server.recvfrom(100)[1]
+                return sender if sender[0] == lab.outside.address else None
+
+        def is_answered() -> bool:
+            with suppress(OSError):
+                server.sendto(b"answer", until(ask))
+                return client.recv(100) == b"answer"
+            return False
+
+        sender = until(ask)
+        # The agent does this when a port gets its first task.
+        entry.run_in_router("conntrack --flush")
+        server.sendto(b"late answer", sender)
+        until(is_answered, WAIT_S, "the client gets an answer")
+
+
 def test_large_transfers_pass_a_node_with_a_smaller_mtu(lab: Lab) -> None:
     assert lab.client.nodes.get("n4").node.description.data_path.mtu == 1400
     lab.swarmctl("network create -d overlay front")

@@ -152,6 +152,9 @@ table ip swarm {
     # The machine reaches tasks only through published ports.
     iifname "up" ct status dnat accept
     iifname "up" drop
+    # Tasks leave through their own node, so this is a late answer in a flow that we have forgotten.
+    # Its new entry would take all later answers, and the client wouldn't recognise their port.
+    iifname "vx*" oifname "up" drop
     # A build shares its subnet with the tasks that have no network, but must not reach them.
     ip saddr @builds oifname != "up" reject with icmp type admin-prohibited
     ip saddr vmap @nets
