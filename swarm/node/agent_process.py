@@ -41,7 +41,7 @@ class AgentProcess:
         self._process: asyncio.subprocess.Process | None = None
         self._supervisor: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
-        self._stop_command: dict[str, Any] = {}
+        self._how_to_stop = Stop.SILENTLY
         # True from when we ask the agent to stop all tasks until it reports the result.
         self._has_tasks_to_stop = False
         # Maps the id of each stopping task to the event loop time at which its grace period ends.
@@ -69,10 +69,10 @@ class AgentProcess:
 
     async def stop(self, how: Stop = Stop.SILENTLY) -> None:
         """Stop the agent, and wait for as long as it makes progress."""
-        self._stop_command = {"cmd": how.value}
+        self._how_to_stop = how
         self._has_tasks_to_stop = how in (Stop.SHUTDOWN, Stop.LEAVE)
         self._stopping.set()
-        self._send_command(self._stop_command)
+        self._send_command({"cmd": how.value})
         if self._supervisor is None:
             return
         self._progress_at = asyncio.get_running_loop().time()
@@ -133,11 +133,11 @@ class AgentProcess:
             self._handle_event({"event": "failed", "reason": reason})
             return 1
         # The new agent reports the deadlines again. A shutdown must not time out before it has.
-        if self._stop_command.get("cmd") != Stop.SHUTDOWN.value:
+        if self._how_to_stop is not Stop.SHUTDOWN:
             self._tasks_end_at.clear()
         self._send_command(self._config)
         if self._stopping.is_set():
-            self._send_command(self._stop_command)
+            self._send_command({"cmd": self._how_to_stop.value})
         stdout = self._process.stdout
         assert stdout is not None
         while line := await stdout.readline():
@@ -166,7 +166,7 @@ class AgentProcess:
     def _record_stop(self, task_id: str, within_s: float) -> None:
         now = asyncio.get_running_loop().time()
         if within_s:
-            # Repeating a failed stop is no progress, or a dead Docker would block a reboot forever.
+            # A retry keeps the first deadline. Otherwise a dead Docker would block a reboot.
             end_at = now + within_s
             self._tasks_end_at[task_id] = min(end_at, self._tasks_end_at.get(task_id, end_at))
         elif self._tasks_end_at.pop(task_id, None):

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
+from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import stolen
 from swarm.manager.core.validate.roots import NewRoot, begin_rotation, is_leaving
@@ -70,7 +71,7 @@ def offer_token_update(view: View, context: Context) -> None:
     named_id = dict(context.invocation_metadata() or ()).get(roots.ROOT_HEADER)
     if cluster is None or not named_id:
         return
-    addresses = ",".join(member.address for member in view.voters())
+    addresses = ",".join(manager.address for manager in manager_addresses(view))
     trailers = [(roots.MANAGERS_TRAILER, addresses.encode())]
     if not roots.is_rotating(cluster) and named_id in [*roots.root_by_id(cluster)][1:]:
         trailers.append((roots.NEW_ROOT_TRAILER, cluster.root_certificate_pem))

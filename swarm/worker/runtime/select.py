@@ -66,7 +66,7 @@ async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Ch
             async with asyncio.timeout(HANG_TIMEOUT_S):
                 return Choice(runtime, reasons, await runtime.probe(), stays)
         except TimeoutError:
-            # The choice lasts, so a slow runtime must not lead to the next one.
+            # The node keeps its choice, so it must not skip a runtime that is only slow.
             await runtime.close()
             raise RuntimeFailed(
                 f"{candidate}: no test task has run within {HANG_TIMEOUT_S:g} s. Repair this "

@@ -54,7 +54,7 @@ def test_published_ports_balance_and_keep_client_address(lab: Lab) -> None:
 
         counts = Counter(answer.task_id for answer in answers)
         assert min(counts[task.id] for task in tasks) >= 60
-        # A local cluster's nodes are on loopback. The proxy serves it, and hides the address.
+        # The proxy serves a local cluster's loopback addresses, and hides the client's address.
         if not node.address.startswith("127."):
             assert {answer.client for answer in answers} == {lab.outside.address}
 
