@@ -19,7 +19,8 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinStub
 from swarm.host.sockets.listener import allow_many_connections
-from swarm.node.addresses import JOIN_PORT, split_host_port
+from swarm.model.networks import JOIN_PORT
+from swarm.node.addresses import split_host_port
 from swarm.node.joining import bundle_of
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security.certificates import create_request

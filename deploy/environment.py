@@ -8,6 +8,7 @@ Options:
     --wheel FILE      install this wheel of a release, and not the checkout
     --wheelhouse DIR  install offline from a folder of wheels
     --root DIR        install under DIR, which will become another machine's root
+    --print-id        only print an id that changes with the code and its packages
 
 To fill a wheelhouse, run:
 
@@ -50,6 +51,7 @@ def main() -> int:
     parser.add_argument("--venv", type=Path, default=ROOT / ".venv", help="where to make it")
     parser.add_argument("--wheelhouse", type=Path, help="a folder of wheels to install from")
     parser.add_argument("--root", type=Path, help="put the environment below this folder")
+    parser.add_argument("--print-id", action="store_true", help="only identify this build")
     given = parser.parse_args()
     if given.wheel and (given.test or given.dev):
         parser.error("--wheel can't be used with --test or --dev")
@@ -62,6 +64,9 @@ def main() -> int:
         wheel = given.wheel.absolute() if given.wheel is not None else None
         if wheel is not None:
             check_wheel(wheel)
+        if given.print_id:
+            print(hashlib.sha256(compute_stamp(BASE, wheel).encode()).hexdigest()[:12])
+            return 0
         environment = Environment(folder, wheelhouse, wheel)
         environment.make(DEV if given.dev else TEST if given.test else BASE)
         if given.root is not None:
@@ -97,9 +102,6 @@ class Environment:
         self.stamp.unlink(missing_ok=True)
         print(f"Installing the packages of {requirements.name} into {self.folder}", flush=True)
         self.pip_install(*LOCKED, str(requirements))
-        # Before 0.2.0, the distribution was named swarm. pip would leave its files in place.
-        if any(self.folder.glob("lib/*/site-packages/swarm-0.1.*.dist-info")):
-            run(str(self.python), *PIP, "uninstall", "--yes", "swarm")
         if self.wheel is None:
             self.install_checkout(editable=requirements != BASE)
         else:
@@ -186,17 +188,21 @@ def compile_checkout() -> None:
 
 def check_wheel(wheel: Path) -> None:
     """Raise SetupError unless the wheel was released with the files around this script."""
-    release = describe_source().partition("+")[0]
-    pinned = f"swarm_cluster-{release}.dist-info/extra_metadata/requirements.txt"
+    metadata = "-".join(wheel.name.split("-")[:2]) + ".dist-info/extra_metadata"
     try:
         with zipfile.ZipFile(wheel) as archive:
-            is_ours = pinned in archive.namelist() and archive.read(pinned) == BASE.read_bytes()
+            is_ours = all(
+                archive.read(f"{metadata}/{name}") == (ROOT / name).read_bytes()
+                for name in ("requirements.txt", "deploy/install.sh")
+            )
+    except KeyError:
+        is_ours = False
     except zipfile.BadZipFile:
         raise SetupError(f"{wheel} is damaged, or is not a wheel. Download it again.") from None
     if not is_ours:
         raise SetupError(
-            f"{wheel.name} doesn't belong to these scripts, which are from swarm-cluster "
-            f"{release}. Use the wheel and the source archive of the same release."
+            f"{wheel.name} doesn't belong to these scripts. "
+            "Use the wheel and the source archive of the same release."
         )
 
 

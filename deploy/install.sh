@@ -2,6 +2,7 @@
 # Install swarmd on this machine, with its virtual environment, user, group, folders and systemd unit.
 # Run this as root on Debian. Ubuntu and Fedora are experimental. A second run changes nothing.
 # If you run it from a newer release or checkout, it upgrades the node, and tasks keep running.
+# Each build gets its own folder in /opt/swarm-builds, so a failed download harms no running swarmd.
 #
 #   deploy/install.sh --init                         create a new cluster
 #   deploy/install.sh --join TOKEN HOST[:PORT]       join a cluster. If TOKEN is -, read it from stdin
@@ -23,12 +24,14 @@ Options:
       --join TOKEN HOST[:PORT]
                               Join a cluster. If TOKEN is -, read it from stdin
       --advertise-addr ADDR   Address or interface at which other nodes reach this one
+      --allow KINDS           Allow this host access, unless swarmd.toml already sets `allow`
       --wheel FILE            Install this wheel of a release. SHA256SUMS must be next to it.
                               The default is the wheel next to an unpacked release
       --wheelhouse DIR        Install Python packages from this folder, without an index
       --venv DIR              Use an environment that deploy/environment.py has created
       --root DIR              Install under DIR and start nothing, to build a package or image.
                               The default is $DESTDIR
+      --prepare               Only download and unpack, so that the next run is quick
       --no-start              Don't start or enable swarmd
       --without-systemd       Start swarmd in the background, and log to /var/log/swarmd.log.
                               This is the default if systemd isn't running
@@ -54,16 +57,18 @@ verify_wheel() {
 
 here=$(cd "$(dirname "$0")" && pwd)
 mode="" token="" remote="" advertise="" wheel="" wheelhouse="" venv="" root="${DESTDIR:-}"
-start=yes systemd=yes packages=yes
+allow="" build="" prepare=no start=yes systemd=yes packages=yes
 while [ $# -gt 0 ]; do
     case $1 in
         --init) mode=init ;;
         --join) operand --join $# 2 "TOKEN HOST[:PORT]"; mode=join token=$2 remote=$3; shift 2 ;;
         --advertise-addr) operand "$1" $# 1 ADDR; advertise=$2; shift ;;
+        --allow) operand "$1" $# 1 KINDS; allow=$2; shift ;;
         --wheel) operand "$1" $# 1 FILE; wheel=$2; shift ;;
         --wheelhouse) operand "$1" $# 1 DIR; wheelhouse=$2; shift ;;
         --venv) operand "$1" $# 1 DIR; venv=$2; shift ;;
         --root) operand "$1" $# 1 DIR; root=$2; shift ;;
+        --prepare) prepare=yes start=no ;;
         --no-start) start=no ;;
         --without-systemd) systemd=no ;;
         --no-packages) packages=no ;;
@@ -84,12 +89,17 @@ if [ -n "$root" ]; then
 elif [ "$(id -u)" != 0 ]; then
     fail "Run this as root, or install into another folder with --root DIR."
 fi
-[ -z "$mode" ] || [ $start = yes ] || fail "--$mode can't be used with --no-start or --root." 125
+[ -z "$mode" ] || [ $start = yes ] || fail "--$mode can't be used with --no-start, --prepare or --root." 125
 # The path must be absolute, because the symlinks and the unit file contain it.
 [ -z "$venv" ] || venv=$(cd "$venv" && pwd)
 if [ -n "$root" ]; then
     mkdir -p "$root"
     root=$(cd "$root" && pwd)
+else
+    # Other users must not be able to hold the lock. swarmctl's steps through SSH take it too.
+    (umask 077 && : >>/run/swarm-install.lock)
+    exec 9</run/swarm-install.lock
+    flock -n 9 || { say "Waiting for another installation to finish"; flock 9; }
 fi
 
 # Changes take effect only after swarmd restarts. If this run is interrupted or has --no-start, a
@@ -146,15 +156,24 @@ install_packages() {
 
 make_environment() {
     [ -z "$venv" ] || return 0
-    venv=/opt/swarm
     python=$("$here/python")
-    before=$(cat "$root$venv/swarm-stamp" 2>/dev/null || true)
-    set -- --venv "$venv"
-    [ -z "$root" ] || set -- "$@" --root "$root"
+    set -- "$python" "$here/environment.py"
     [ -z "$wheel" ] || set -- "$@" --wheel "$wheel"
+    build=$("$@" --print-id)
+    venv=/opt/swarm-builds/$build
+    [ -z "$root" ] || set -- "$@" --root "$root"
     [ -z "$wheelhouse" ] || set -- "$@" --wheelhouse "$wheelhouse"
-    "$python" "$here/environment.py" "$@"
-    [ "$before" = "$(cat "$root$venv/swarm-stamp")" ] || note_change
+    "$@" --venv "$venv"
+    # After a power cut, the unit must not name a build whose files are lost.
+    sync -f "$root$venv"
+}
+
+# Let /opt/swarm lead to this build, and remove the others. In 0.2.0, /opt/swarm itself was the build.
+replace_old_builds() {
+    [ -n "$build" ] || return 0
+    [ -L "$root/opt/swarm" ] || [ ! -e "$root/opt/swarm/pyvenv.cfg" ] || rm -rf "$root/opt/swarm"
+    ln -sfT "swarm-builds/$build" "$root/opt/swarm"
+    find "$root/opt/swarm-builds" -mindepth 1 -maxdepth 1 ! -name "$build" -exec rm -rf {} +
 }
 
 make_user() {
@@ -176,6 +195,11 @@ write_files() {
     folder /var/lib/swarm 700
     # Never overwrite the configuration, because the administrator may have edited it.
     [ -e "$root/etc/swarm/swarmd.toml" ] || put /etc/swarm/swarmd.toml 0644 <"$here/swarmd.toml"
+    if [ -n "$allow" ] && ! grep -q '^ *allow *=' "$root/etc/swarm/swarmd.toml"; then
+        printf '\nallow = "%s"\n' "$allow" >>"$root/etc/swarm/swarmd.toml"
+        note_change
+    fi
+    put /usr/local/bin/swarm-uninstall 0755 <"$here/uninstall.sh"
     link "$venv/bin/swarmd" /usr/local/bin/swarmd
     link "$venv/bin/swarmctl" /usr/local/bin/swarmctl
     for unit in swarmd.service swarm-ui.service; do
@@ -188,14 +212,21 @@ write_files() {
 
 completion() { "$([ -d "$root$venv" ] && printf %s "$root")$venv/bin/python" -P -m swarm.cli completion "$1"; }
 
+fail_to_start() {
+    fail "swarmd doesn't start. The last lines of its log are below.
+$1"
+}
+
 start_with_systemd() {
-    if [ $changed = yes ]; then
-        systemctl daemon-reload
-        # Tasks keep running because of the unit's KillMode.
-        systemctl try-restart swarmd
-    fi
     systemctl is-enabled -q swarmd 2>/dev/null || systemctl enable -q swarmd
-    systemctl is-active -q swarmd || systemctl start swarmd
+    verb=start
+    if [ $changed = yes ]; then
+        say "Starting the new swarmd. Tasks keep running."
+        systemctl daemon-reload
+        verb=restart
+    fi
+    systemctl -q $verb swarmd || fail_to_start "$(journalctl -t swarmd -n 12 -o cat)"
+    [ $changed = no ] || systemctl try-restart swarm-ui
 }
 
 # Run the unit's ExecStart command on a machine without systemd.
@@ -209,9 +240,9 @@ start_in_background() {
     say "Starting swarmd in the background. Its log is /var/log/swarmd.log"
     command_line=$(sed -n 's/^ExecStart=//p' /usr/local/lib/systemd/system/swarmd.service)
     # shellcheck disable=SC2086
-    setsid $command_line </dev/null >>/var/log/swarmd.log 2>&1 &
+    setsid $command_line </dev/null >>/var/log/swarmd.log 2>&1 9<&- &
     until swarmctl info >/dev/null 2>&1; do
-        kill -0 $! 2>/dev/null || fail "swarmd has stopped: $(tail -n 1 /var/log/swarmd.log)"
+        kill -0 $! 2>/dev/null || fail_to_start "$(tail -n 12 /var/log/swarmd.log)"
         sleep 0.1
     done
 }
@@ -239,14 +270,20 @@ swarmctl() { "$venv/bin/swarmctl" "$@"; }
 # stdin may hold the join token, so package managers must not read it.
 install_packages </dev/null
 make_environment </dev/null
+[ $prepare = no ] || exit 0
 make_user
 write_files
 [ $changed = yes ] || say "Everything is up to date."
-[ $start = yes ] || exit 0
+if [ $start = no ]; then
+    # A running swarmd may still need the old build.
+    if [ -n "$root" ] || [ ! -e /opt/swarm ]; then replace_old_builds; fi
+    exit 0
+fi
 if [ $systemd = yes ] && [ -d /run/systemd/system ]; then
     start_with_systemd
 else
     start_in_background
 fi
 rm -f $mark
+replace_old_builds
 enter_cluster

@@ -8,7 +8,8 @@ export SWARM_CONTEXT=default
 
 usage() {
     cat <<'END'
-Usage:  deploy/uninstall.sh [OPTIONS]
+Usage:  swarm-uninstall [OPTIONS]
+        deploy/uninstall.sh [OPTIONS]
 
 Options:
       --force      Uninstall even if this node is a manager, can't reach its cluster,
@@ -69,7 +70,7 @@ if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     remove_tasks || [ -n "$force" ] || fail "Some tasks could not be removed (see above). Try again, or use --force."
 fi
 
-rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" \
+rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" "$root/usr/local/bin/swarm-uninstall" \
     "$root/usr/local/lib/systemd/system/swarmd.service" \
     "$root/usr/local/lib/systemd/system/swarm-docker-api.service" \
     "$root/usr/local/lib/systemd/system/swarm-ui.service" \
@@ -77,7 +78,7 @@ rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" \
     "$root/usr/local/share/bash-completion/completions/swarmctl" \
     "$root/usr/local/share/zsh/site-functions/_swarmctl" \
     "$root/usr/local/share/fish/vendor_completions.d/swarmctl.fish" "$root/run/swarm-changed"
-rm -rf "$root/opt/swarm"
+rm -rf "$root/opt/swarm" "$root/opt/swarm-builds"
 if [ $purge = yes ]; then
     rm -rf "$root/etc/swarm" "$root/run/swarm" "$root/var/log/swarmd.log"
     # The folder may be a mount point, which can be emptied but not removed.

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from swarm.cli.cluster.group import allow_option
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
@@ -19,7 +20,6 @@ from swarm.local import cluster as clusters
 from swarm.local import partition, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
-from swarm.model.host_access import ALLOW_HELP, parse_allowed
 from swarm.model.runtimes import RUNTIME_HELP
 
 _COLUMNS = (
@@ -52,7 +52,6 @@ class _LocalGroup(DockerGroup):
 local = _LocalGroup("local", help="Manage a test cluster on this machine")
 
 
-_ALLOW = flags.Value("list", lambda text: ",".join(parse_allowed([text])))
 _runtime_option = click.option("--runtime", type=flags.STRING, default="auto", help=RUNTIME_HELP)
 _dir_option = click.option(
     "--dir",
@@ -66,7 +65,7 @@ _dir_option = click.option(
 @click.option("--managers", type=flags.UINT, default="3", help="Start this many managers")
 @click.option("--workers", type=flags.UINT, default="2", help="Start this many workers")
 @_runtime_option
-@flags.list_option("--allow", type=_ALLOW, help=ALLOW_HELP)
+@allow_option
 @flags.docker_bool_option("--metrics", help="Serve Prometheus metrics on port 9323 of each node")
 @_dir_option
 def up(

@@ -17,7 +17,7 @@ from swarm.cli.framework.session import Session
 
 _GROUPS = (
     lazy_group("backup-target", "volume.targets", "Manage where volumes are backed up to"),
-    lazy_group("cluster", "cluster.backup", "Back up and restore the cluster"),
+    lazy_group("cluster", "cluster.backup", "Back up, restore and upgrade the cluster"),
     lazy_group("compose", "compose.group", "Define and run multi-container applications"),
     lazy_group("config", "secrets_configs", "Manage Swarm configs"),
     lazy_group("container", "container.group", "Manage containers"),

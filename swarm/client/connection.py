@@ -290,6 +290,8 @@ class Connection:
         stubs = self._stubs.get(index)
         if stubs is None:
             stubs = self._stubs[index] = Stubs(self._open_channel(self.endpoints[index]))
+        elif not self._closed:
+            _open_target(self.endpoints[index])  # A tunnel may have broken since the last call.
         if self._closed:
             # Another thread closed the client while we were opening this channel.
             stubs.channel.close()
@@ -308,7 +310,7 @@ class Connection:
                 "`swarmctl user create`, and set SWARM_TOKEN to it."
             )
         return FullChannel(
-            endpoint.target,
+            _open_target(endpoint),
             None if endpoint.is_unix else self._credentials,
             self._acts_for,
             acts_as=self._acts_as,
@@ -332,6 +334,8 @@ class Connection:
                 f"permission denied while connecting to swarmd at {names}. Use sudo, or join the "
                 "group that owns the socket."
             )
+        if tunnel := _tunnel_problem(endpoints):
+            return SwarmError(f"Cannot connect to swarmd at {names}. {tunnel}")
         if clock := _clock_problem(endpoints, error.details):
             return SwarmError(f"Cannot connect to swarmd at {names}: {clock}. Set the right time.")
         is_remote = not all(endpoint.is_unix for endpoint in endpoints)
@@ -356,10 +360,26 @@ class Connection:
         return SwarmError(f"Cannot connect to swarmd at {names}. {hint}")
 
 
+def _open_target(endpoint: Endpoint) -> str:
+    """Return the address for gRPC. If a tunnel doesn't open, raise UnusableEndpointError."""
+    if endpoint.ssh is None:
+        return endpoint.target
+    from swarm.client.ssh import get_connection
+
+    return f"unix:{get_connection(endpoint.ssh).forward(endpoint.target)}"
+
+
+def _tunnel_problem(endpoints: Sequence[Endpoint]) -> str:
+    from swarm.client.ssh import get_connection
+
+    found = (get_connection(one.ssh).explain_closed_tunnel() for one in endpoints if one.ssh)
+    return next(filter(None, found), "")
+
+
 def _clock_problem(endpoints: Sequence[Endpoint], details: str) -> str:
     from swarm.security.clocks import clock_problem
 
-    targets = [endpoint.target for endpoint in endpoints if not endpoint.is_unix]
+    targets = [one.target for one in endpoints if not (one.is_unix or one.ssh)]
     found = (clock_problem(target, details, now=datetime.now(UTC)) for target in targets)
     return next(filter(None, found), "")
 

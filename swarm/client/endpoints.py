@@ -1,8 +1,9 @@
-"""Parses manager addresses."""
+"""Parses the addresses of managers and of SSH servers."""
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -12,23 +13,55 @@ from swarm.client.errors import InvalidHostError
 SYSTEM_SOCKET = "/var/run/swarm/swarmd.sock"
 _DEFAULT_PORT = 2378
 _SOCKET_PATH_BYTES_MAX = 107
+TUNNEL_TARGET = f"127.0.0.1:{_DEFAULT_PORT}"
+# ssh would take a leading "-" for an option, and may pass the user and the host to a shell.
+_HOST = r"(\w[\w.-]*|\[[0-9a-fA-F:.]+\])"
+_SSH_ADDRESS = rf"(?a)ssh://(?:(\w[\w.@+-]*)@)?{_HOST}(?::([0-9]{{1,5}}))?/?"
+
+
+class SshAddress(NamedTuple):
+    """A login on a machine. If `user` or `port` is empty, ssh's own settings choose it."""
+
+    user: str
+    host: str
+    port: str
+
+    def __str__(self) -> str:
+        return f"ssh://{self.user and f'{self.user}@'}{self.host}{self.port and f':{self.port}'}"
+
+    def to_arguments(self) -> list[str]:
+        """Return the last options of an `ssh` command, and its destination."""
+        options = [flag + value for flag, value in (("-l", self.user), ("-p", self.port)) if value]
+        return [*options, "--", self.host.strip("[]")]
 
 
 class Endpoint(NamedTuple):
-    """A daemon's address. `name` is shown to users, and `target` is passed to gRPC."""
+    """A daemon's address. `name` is shown to users, and `target` is passed to gRPC.
+
+    With `ssh`, a tunnel through that machine leads to `target`.
+    """
 
     name: str
     target: str
     is_unix: bool
+    ssh: SshAddress | None = None
 
 
 def parse_endpoints(hosts: Sequence[str]) -> list[Endpoint]:
-    """Parse comma-separated lists of unix://PATH and HOST:PORT addresses.
+    """Parse comma-separated lists of unix://PATH, HOST:PORT and ssh://USER@HOST addresses.
 
-    Raise InvalidHostError if an address has neither form.
+    Raise InvalidHostError if an address has another form.
     """
     texts = [text.strip() for host in hosts for text in host.split(",")]
     return [_parse_endpoint(text) for text in texts if text]
+
+
+def parse_ssh_address(text: str) -> SshAddress:
+    """Parse ssh://[USER@]HOST[:PORT], or raise InvalidHostError."""
+    if found := re.fullmatch(_SSH_ADDRESS, text):
+        return SshAddress(*found.groups(""))
+    shown = re.sub(r":[^/]*@", ":...@", text)  # It may have a password.
+    raise InvalidHostError(f"invalid machine {shown!r}: write ssh://[USER@]HOST[:PORT]")
 
 
 def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
@@ -65,6 +98,11 @@ def _parse_endpoint(text: str) -> Endpoint:
                 f"{_SOCKET_PATH_BYTES_MAX} bytes"
             )
         return Endpoint(f"unix://{path}", f"unix:{path}", is_unix=True)
+    if scheme == "ssh":
+        login, _, target = rest.partition("/")
+        address = parse_ssh_address(f"ssh://{login}")
+        if re.fullmatch(rf"({_HOST}:[0-9]+)?", target):
+            return Endpoint(text, target or TUNNEL_TARGET, is_unix=False, ssh=address)
     if scheme == "tcp" and rest:
         address = rest.rstrip("/")
         host, colon, port = address.rpartition(":")
@@ -72,4 +110,6 @@ def _parse_endpoint(text: str) -> Endpoint:
             host, port = address, str(_DEFAULT_PORT)
         if host and port.isdecimal() and 0 < int(port) < 65536:
             return Endpoint(f"{host}:{port}", f"{host}:{port}", is_unix=False)
-    raise InvalidHostError(f'invalid host "{text}": write unix://PATH or HOST:PORT')
+    raise InvalidHostError(
+        f'invalid host "{text}": write unix://PATH, HOST:PORT or ssh://USER@HOST'
+    )

@@ -59,4 +59,4 @@ class InvalidHostError(SwarmError):
 
 
 class UnusableEndpointError(SwarmError):
-    """A TCP endpoint can't be used, because there is no token."""
+    """An endpoint can't be used, because there is no token or the SSH login has failed."""

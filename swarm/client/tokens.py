@@ -22,6 +22,16 @@ def read_token(token: str, source: str) -> api.Credentials:
         raise InvalidTokenError(f"{source}: {error}") from None
 
 
+def cluster_id_of(credentials: api.Credentials) -> str:
+    """Return the id of a token's cluster, or "" if the token is damaged."""
+    from swarm.security.certificates import identity_of
+
+    try:
+        return identity_of(credentials.certificate_pem).cluster_id
+    except SecurityError:
+        return ""
+
+
 def find_token_problem(credentials: api.Credentials) -> str:
     """Return why a TLS handshake can't succeed with this token, or "" if all local checks pass."""
     from swarm.security.certificates import check_pair, validity_of

@@ -36,6 +36,7 @@ _ROUTE_LENGTH_MIN = 8
 
 DEFAULT_ADDRESS_POOL = "10.0.0.0/8"
 DEFAULT_SUBNET_LENGTH = 24
+JOIN_PORT = 2377
 DEFAULT_DATA_PATH_PORT = 2378
 # Each node has a number that determines its IP address in a /17 subnet, so the number must fit in
 # 15 bits.
@@ -206,6 +207,11 @@ def registry_port(join_port: int) -> int:
 def agent_port(join_port: int) -> int:
     """Return the TCP port on which a node's agent serves managers and other nodes."""
     return join_port + 5
+
+
+def wireguard_port(data_path_port: int) -> int:
+    """Return WireGuard's UDP port, which is the VXLAN port minus one."""
+    return data_path_port - 1
 
 
 @lru_cache(maxsize=4 * NETWORKS_MAX)

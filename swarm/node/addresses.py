@@ -13,10 +13,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.model.networks import join_host_port, node_port_of, partition_host_port
+from swarm.model.networks import JOIN_PORT, join_host_port, node_port_of, partition_host_port
 from swarm.node.errors import AddressError
 
-JOIN_PORT = 2377
 METRICS_PORT = 9323  # Docker's port for metrics, which Prometheus' examples expect
 LOOPBACK = "127.0.0.1"
 # These IPv4 and IPv6 addresses are reserved for documentation. We use them to find the default

@@ -19,8 +19,9 @@ from swarm.images.insecure import parse_entry
 from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.host_access import parse_allowed
+from swarm.model.networks import JOIN_PORT
 from swarm.model.runtimes import RUNTIMES
-from swarm.node.addresses import JOIN_PORT, split_host_port
+from swarm.node.addresses import split_host_port
 from swarm.node.errors import AddressError
 from swarm.security.redaction import redact_tokens
 

@@ -3,8 +3,8 @@
 import logging
 from datetime import UTC, datetime
 
+from swarm.model.networks import JOIN_PORT
 from swarm.node.addresses import (
-    JOIN_PORT,
     LOOPBACK,
     ROUTE_PROBES,
     Addresses,

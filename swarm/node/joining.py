@@ -21,8 +21,8 @@ from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
 from swarm.model.messages import copy_with
-from swarm.model.networks import join_address_of, join_host_port, node_port_of
-from swarm.node.addresses import JOIN_PORT, Addresses, split_host_port
+from swarm.model.networks import JOIN_PORT, join_address_of, join_host_port, node_port_of
+from swarm.node.addresses import Addresses, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security import certificates

@@ -26,6 +26,7 @@ import pytest
 
 from swarm import api
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, ROUTER_PACKETS_PER_TASK
+from swarm.model.networks import wireguard_port
 from swarm.model.scale import Scale
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.names import Asker
@@ -328,7 +329,7 @@ async def test_documented_firewall_rule_closes_a_published_port(site: Site) -> N
         client.connect((node.address, 8080))
 
 
-@pytest.mark.parametrize("port", [VXLAN_PORT, facts.wireguard_port(VXLAN_PORT)])
+@pytest.mark.parametrize("port", [VXLAN_PORT, wireguard_port(VXLAN_PORT)])
 async def test_task_cannot_capture_the_packets_of_a_tunnel(site: Site, port: int) -> None:
     first, second = await site.add_node(), await site.add_node()
     task, _ = await site.start_pair(first, second)

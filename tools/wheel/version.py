@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 # Only a change to these paths changes what a node runs.
-INSTALLED = ("swarm", "pyproject.toml", "requirements.txt")
+INSTALLED = ("swarm", "deploy", "pyproject.toml", "requirements.txt")
 
 
 def describe_source() -> str:

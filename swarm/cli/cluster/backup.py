@@ -14,7 +14,7 @@ import click
 
 from swarm import api
 from swarm.cli.cluster.group import advertise_addr_option, listen_addr_option
-from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import STRING, F, docker_bool_option, list_option
 from swarm.cli.framework.passwords import read_password
@@ -32,9 +32,13 @@ from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import join_names, truncate_id
 
 _CHUNK_BYTES = 256 << 10
-_NO_IMAGES = docker_bool_option("--no-images", help="Leave out the images")
+no_images_flag = docker_bool_option("--no-images", help="Leave out the images")
 
-cluster = DockerGroup("cluster", help="Back up and restore the cluster")
+cluster = DockerGroup(
+    "cluster",
+    help="Back up, restore and upgrade the cluster",
+    lazy=[lazy_verb("upgrade", "machines.upgrade:upgrade")],
+)
 
 
 def _password_file_option(command: F) -> F:
@@ -50,7 +54,7 @@ def _password_file_option(command: F) -> F:
     epilog="Without a FILE, the volumes, the cluster's state and its images go to their backup "
     "targets. A FILE is encrypted, and has the state and the images.",
 )
-@_NO_IMAGES
+@no_images_flag
 @_password_file_option
 @click.argument("file", metavar="[FILE|-]", required=False)
 @click.pass_obj
@@ -68,13 +72,17 @@ def backup(
         _back_up_everything(session.client)
         return
     password = read_password(password_file, "password", confirm=True)
-    answers = _warn(session.client.cluster.backup(password, without_images=no_images))
     if file == "-":
-        _to_stdout(answers)
-        return
-    with _open_atomic(Path(file)) as target:
+        _to_stdout(_warn(session.client.cluster.backup(password, without_images=no_images)))
+    else:
+        save_backup(session.client, Path(file), password, without_images=no_images)
+
+
+def save_backup(client: Client, path: Path, password: str, *, without_images: bool) -> None:
+    answers = _warn(client.cluster.backup(password, without_images=without_images))
+    with _open_atomic(path) as target:
         size = _write_backup(answers, target)
-    click.echo(f"Backed up the swarm to {file} ({size} bytes).")
+    click.echo(f"Backed up the swarm to {path} ({size} bytes).")
 
 
 def _back_up_everything(client: Client) -> None:
@@ -166,7 +174,7 @@ def _open_atomic(path: Path) -> Generator[IO[bytes]]:
 @advertise_addr_option
 @list_option("--env-file", help="Read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from a file")
 @listen_addr_option
-@_NO_IMAGES
+@no_images_flag
 @_password_file_option
 @docker_bool_option(
     "--rehearse", help="Try a restore with volumes, and leave the living cluster alone"

@@ -45,7 +45,7 @@ context = DockerGroup(
     "--docker",
     "endpoint",
     type=STRING,
-    help='Set the managers, as in "host=n1,host=n2" (default: those in the token)',
+    help='Set the managers, as in "host=n1,host=ssh://n2" (default: the token\'s)',
 )
 @docker_bool_option("--token-stdin", help="Take the user's token from stdin")
 @click.argument("name", metavar="CONTEXT")
@@ -128,16 +128,9 @@ def show(session: Session) -> None:
 @click.argument("name", metavar="CONTEXT")
 @click.pass_obj
 def use(session: Session, name: str) -> None:
-    _use_context(session.environment, name)
+    use_context(session.environment, name)
     click.echo(name)
     click.echo(f'Current context is now "{name}"', err=True)
-    for variable in ("SWARM_HOST", "SWARM_TOKEN", "SWARM_CONTEXT"):
-        if session.environment.get(variable) and name != contexts.current_name(session.environment):
-            click.echo(
-                f"Warning: {variable} overrides the active context. Unset it, or use --context.",
-                err=True,
-            )
-            break
 
 
 def _create_context(environment: Mapping[str, str], new: contexts.Context) -> None:
@@ -151,7 +144,12 @@ def _create_context(environment: Mapping[str, str], new: contexts.Context) -> No
         )
     if name in contexts.list_names(environment):
         raise CliError(f'context "{name}" already exists')
-    folder = contexts.contexts_dir(environment) / name
+    save_context(environment, new)
+
+
+def save_context(environment: Mapping[str, str], new: contexts.Context) -> None:
+    """Create or replace a context."""
+    folder = contexts.contexts_dir(environment) / new.name
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if new.token:
         write_atomically(folder / contexts.TOKEN_FILE, new.token.encode(), 0o600)
@@ -159,7 +157,7 @@ def _create_context(environment: Mapping[str, str], new: contexts.Context) -> No
     write_atomically(folder / contexts.META_FILE, json.dumps(meta).encode(), 0o600)
 
 
-def _use_context(environment: Mapping[str, str], name: str) -> None:
+def use_context(environment: Mapping[str, str], name: str) -> None:
     """Make `name` the current context. Raise SwarmError if it doesn't exist."""
     current = contexts.current_file(environment)
     if name == contexts.DEFAULT:
@@ -167,6 +165,13 @@ def _use_context(environment: Mapping[str, str], name: str) -> None:
         return
     contexts.load(environment, name)
     write_atomically(current, name.encode(), 0o600)
+    for variable in ("SWARM_HOST", "SWARM_TOKEN", "SWARM_CONTEXT"):
+        if environment.get(variable) and name != contexts.current_name(environment):
+            click.echo(
+                f"Warning: {variable} overrides the active context. Unset it, or use --context.",
+                err=True,
+            )
+            break
 
 
 def _remove_context(environment: Mapping[str, str], name: str, *, force: bool) -> None:
@@ -178,7 +183,7 @@ def _remove_context(environment: Mapping[str, str], name: str, *, force: bool) -
     if name == contexts.current_name(environment):
         if not force:
             raise CliError(f'context "{name}" is in use, set -f flag to force remove')
-        _use_context(environment, contexts.DEFAULT)
+        use_context(environment, contexts.DEFAULT)
     shutil.rmtree(contexts.contexts_dir(environment) / name)
 
 

@@ -9,7 +9,7 @@ import click
 from swarm import api
 from swarm.cli.cluster.ca import ca
 from swarm.cli.framework.command import DockerGroup, was_given
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import (
     DURATION,
     INT,
@@ -21,12 +21,14 @@ from swarm.cli.framework.flags import (
     option_group,
 )
 from swarm.cli.framework.session import Session
+from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.values import int_between
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
 from swarm.model import defaults
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import ApiError
+from swarm.model.host_access import ALLOW_HELP, parse_allowed
 from swarm.model.networks import DEFAULT_ADDRESS_POOL, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_LENGTH
 
 _UNITS = "(ns|us|ms|s|m|h)"
@@ -38,6 +40,10 @@ listen_addr_option = click.option(
     type=Value("node-addr", str),
     help='Listen address (format: "<ip|interface>[:port]") (default 0.0.0.0:2377)',
 )
+allow_option = list_option(
+    "--allow", type=Value("list", lambda text: ",".join(parse_allowed([text]))), help=ALLOW_HELP
+)
+machine_flags = option_group(allow_option, plan_flag)
 # Maps each flag that changes a cluster setting to its field in ClusterSpec.
 _SETTINGS = {
     "autolock": "auto_lock",
@@ -83,7 +89,7 @@ _setting_flags = option_group(
 )
 
 
-_address_flags = option_group(
+address_flags = option_group(
     advertise_addr_option,
     click.option(
         "--availability",
@@ -99,7 +105,14 @@ _address_flags = option_group(
 )
 
 
-@swarm.command("init", help="Initialize a swarm", unsupported=_UNSUPPORTED_SETTINGS)
+@swarm.command(
+    "init",
+    help="Initialize a swarm",
+    epilog="Without an address, this machine becomes the first manager. With addresses, swarm is "
+    "installed on those machines through SSH. The first three become managers, or only the first "
+    "if there are fewer. --allow and --plan need addresses.",
+    unsupported=_UNSUPPORTED_SETTINGS,
+)
 @click.option(
     "--data-path-port",
     type=int_between(0, 65535),
@@ -114,12 +127,17 @@ _address_flags = option_group(
     type=int_between(1, 32),
     help=f"Default address pool subnet mask length (default {DEFAULT_SUBNET_LENGTH})",
 )
-@_address_flags
+@address_flags
 @_setting_flags
 @docker_bool_option("--force-new-cluster", help="Force create a new cluster from current state")
+@machine_flags
+@click.argument("machines", metavar="ssh://USER@HOST", nargs=-1)
 @click.pass_context
 def init(
     ctx: click.Context,
+    machines: tuple[str, ...],
+    allow: tuple[str, ...],
+    plan: bool,
     force_new_cluster: bool,
     advertise_addr: str | None,
     listen_addr: str | None,
@@ -136,13 +154,19 @@ def init(
     task_history_limit: int | None,
 ) -> None:
     session: Session = ctx.obj
+    if machines:
+        from swarm.cli.machines.setup import init_machines
+
+        ctx.exit(init_machines(ctx, machines))
+    if allow or plan:
+        raise CliError("--allow and --plan need machines, such as ssh://root@n1.", EXIT_USAGE)
     if force_new_cluster:
         _reject_settings(ctx)
     history = defaults.TASK_HISTORY_LIMIT if task_history_limit is None else task_history_limit
     request = api.InitRequest(
         advertise_address=advertise_addr or "",
         listen_address=listen_addr or "",
-        availability=_parse_availability(availability),
+        availability=parse_availability(availability),
         certificate_expiry_ns=cert_expiry or defaults.CERTIFICATE_EXPIRY_NS,
         heartbeat_period_ns=dispatcher_heartbeat or defaults.HEARTBEAT_PERIOD_NS,
         task_history_limit=history,
@@ -191,7 +215,7 @@ def _print_join_line(role: str, token: str, address: str) -> None:
 
 
 @swarm.command("join", help="Join a swarm as a node and/or manager")
-@_address_flags
+@address_flags
 @click.option("--token", type=STRING, help="Token for entry into the swarm")
 @click.argument("remote", metavar="HOST:PORT")
 @click.pass_obj
@@ -216,7 +240,7 @@ def join(
         remote_addresses=[text.strip() for text in remote.split(",") if text.strip()],
         advertise_address=advertise_addr or "",
         listen_address=listen_addr or "",
-        availability=_parse_availability(availability),
+        availability=parse_availability(availability),
         data_path_address=data_path_addr or "",
     )
     answer = session.client.daemon.join(request)
@@ -224,7 +248,7 @@ def join(
     click.echo(f"This node joined a swarm as a {role}.")
 
 
-def _parse_availability(word: str | None) -> api.NodeAvailability.ValueType:
+def parse_availability(word: str | None) -> api.NodeAvailability.ValueType:
     try:
         return AVAILABILITY.value_of((word or "active").lower())
     except ApiError:
@@ -292,11 +316,15 @@ def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
 @swarm.command("unlock", help="Unlock swarm")
 @click.pass_obj
 def unlock(session: Session) -> None:
+    session.client.daemon.unlock(read_unlock_key())
+
+
+def read_unlock_key() -> str:
     if sys.stdin.isatty():
         key: str = click.prompt("Enter unlock key", prompt_suffix=": ", hide_input=True)
     else:
         key = sys.stdin.readline()
-    session.client.daemon.unlock(key.strip())
+    return key.strip()
 
 
 @swarm.command("unlock-key", help="Manage the unlock key")

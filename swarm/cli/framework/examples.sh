@@ -459,6 +459,11 @@ swarmctl node promote n2
 # Make managers workers again
 swarmctl node demote n2 n3
 
+# Install swarm on another machine, and let it join as a worker
+swarmctl node add ssh://root@n4
+# Give all nodes the version of this swarmctl
+swarmctl cluster upgrade
+
 # Print the certificate that all nodes trust
 swarmctl swarm ca
 # Replace it and the join tokens, while everything keeps running

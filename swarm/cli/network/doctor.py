@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import EXIT_ERROR
 from swarm.cli.framework.session import Session
@@ -15,8 +16,12 @@ from swarm.cli.framework.session import Session
 def doctor(session: Session, service: str) -> None:
     faults = session.client.networks.diagnose(service)
     for fault in faults:
-        repair = f" Run on {fault.hostname}: {fault.command}" if fault.command else ""
-        click.echo(f"{fault.hostname}: {fault.problem}{repair}")
+        click.echo(describe_fault(fault))
     if faults:
         raise click.exceptions.Exit(EXIT_ERROR)
     click.echo("No network faults found.")
+
+
+def describe_fault(fault: api.NetworkFault) -> str:
+    repair = f" Run on {fault.hostname}: {fault.command}" if fault.command else ""
+    return f"{fault.hostname}: {fault.problem}{repair}"

@@ -30,6 +30,7 @@ node = DockerGroup(
     "node",
     help="Manage Swarm nodes",
     lazy=(
+        lazy_verb("add", "machines.setup:add"),
         lazy_verb("demote", "node.roles:demote"),
         lazy_verb("inspect", "node.inspect:inspect"),
         lazy_verb("promote", "node.roles:promote"),

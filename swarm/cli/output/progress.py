@@ -60,7 +60,7 @@ def render(view: ServiceProgress, width: int = 80, *, bars: bool = True) -> list
 
 
 class ProgressDisplay:
-    """Writes the progress of a service or a copy to `out`, unless `quiet` is set."""
+    """Writes the progress of a service, a copy or machines to `out`, unless `quiet` is set."""
 
     def __init__(self, out: TextIO, *, tty: bool, quiet: bool = False, width: int = 80) -> None:
         self._out = out
@@ -89,6 +89,10 @@ class ProgressDisplay:
         bar = _draw_bar(done_bytes, total_bytes, _bar_length(self._width))
         lines = textwrap.wrap(activity + amount, max(self._width, 1), subsequent_indent="  ")
         self._show([*lines, bar] if bar else lines)
+
+    def update_lines(self, lines: Sequence[str]) -> None:
+        """Replace the displayed progress with these lines."""
+        self._show([line[: self._width if self._tty else _UNLIMITED_WIDTH] for line in lines])
 
     def _show(self, lines: list[str]) -> None:
         if lines != self._shown and not self._quiet:

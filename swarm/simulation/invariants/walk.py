@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
     Element,
@@ -195,7 +196,7 @@ def _find_tunnel_fault(sender: RouterFacts, receiver: RouterFacts, device: str) 
 
 def _has_peer(router: RouterFacts, node: api.PeerNode) -> bool:
     path = node.data_path
-    endpoint = (path.address, facts.wireguard_port(path.port))
+    endpoint = (path.address, wireguard_port(path.port))
     return Peer(path.wireguard_key, endpoint, facts.wireguard_address(node.number)) in router.facts
 
 

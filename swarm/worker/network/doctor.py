@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import closing
 
 from swarm import api
+from swarm.model.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
@@ -129,7 +130,7 @@ class Doctor:
                 command=f"ethtool -K {interface} tx off",
             )
         is_plain = symptom == api.PATH_SYMPTOM_NO_ANSWER
-        port = own.port if is_plain else facts.wireguard_port(own.port)
+        port = own.port if is_plain else wireguard_port(own.port)
         problem = f"{'Overlay' if is_plain else 'Encrypted'} traffic on UDP port {port} gets lost."
         command = suggest_opening(ruleset, port, ipv6=":" in own.address)
         if not command:

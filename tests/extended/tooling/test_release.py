@@ -108,9 +108,8 @@ def test_damaged_or_foreign_wheel_installs_nothing(checkout: Path, tmp_path: Pat
 def test_machine_upgrades_from_a_checkout_to_two_releases(checkout: Path, tmp_path: Path) -> None:
     install = f"deploy/install.sh --root {tmp_path}/root"
     venv = tmp_path / "root/opt/swarm"
-    # The first installation has the name from before 0.2.0, and a file that the releases lack.
-    run(checkout, 'sed -i \'s/^name = "swarm-cluster"/name = "swarm"/\' pyproject.toml')
-    run(checkout, "sed -i 's/7.0.0/0.1.0/' swarm/version.py && touch swarm/old.py")
+    # The first installation has a file that the releases lack.
+    run(checkout, "touch swarm/old.py")
     run(checkout, f"{install} && git reset -q --hard && git clean -qf")
 
     for version in ("7.0.1", "7.1.0"):
@@ -122,4 +121,5 @@ def test_machine_upgrades_from_a_checkout_to_two_releases(checkout: Path, tmp_pa
         (installed,) = venv.glob("lib/*/site-packages/swarm*.dist-info")
         assert installed.name == f"swarm_cluster-{version}.dist-info"
         assert not (installed.parent / "swarm/old.py").exists()
-        assert (venv / "bin/swarmd").read_text().startswith("#!/opt/swarm/bin/python")
+        (build,) = tmp_path.glob("root/opt/swarm-builds/*")
+        assert (venv / "bin/swarmd").read_text().startswith(f"#!/opt/swarm-builds/{build.name}/")

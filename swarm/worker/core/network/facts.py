@@ -265,11 +265,6 @@ def wireguard_address(node_number: int) -> str:
     return inner_address(0x8000 | node_number)
 
 
-def wireguard_port(data_path_port: int) -> int:
-    """Return WireGuard's UDP port, which is the VXLAN port minus one."""
-    return data_path_port - 1
-
-
 def node_mac(node_number: int) -> str:
     """Return the MAC address shared by all of a node's tunnel devices."""
     return "02:53:57:00:" + node_number.to_bytes(2).hex(":")

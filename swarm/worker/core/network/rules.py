@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
+from swarm.model.networks import wireguard_port
 from swarm.worker.core.network.facts import (
     LINK_PREFIX,
     OUTSIDE_MARK,
@@ -20,7 +21,6 @@ from swarm.worker.core.network.facts import (
     Fact,
     Fields,
     Step,
-    wireguard_port,
 )
 
 ROUTER_TABLE = "ip swarm"

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks import has_networks, ip_of, parse_subnet
+from swarm.model.networks import has_networks, ip_of, parse_subnet, wireguard_port
 from swarm.model.ports import format_port_range
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
@@ -301,7 +301,7 @@ def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:
     elif device == facts.ENCRYPTED_VXLAN:
         address = facts.wireguard_address(node.number)
         yield Forward(mac, address, node.number, device)
-        yield Peer(path.wireguard_key, (path.address, facts.wireguard_port(path.port)), address)
+        yield Peer(path.wireguard_key, (path.address, wireguard_port(path.port)), address)
 
 
 def _list_runs(ports: Iterable[api.PortConfig]) -> list[list[api.PortConfig]]:

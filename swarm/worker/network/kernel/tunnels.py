@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarm import api
+from swarm.model.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import ENCRYPTED_VXLAN, LAN, VXLAN
 from swarm.worker.core.network.rules import ENCRYPTED_VXLAN_PORT
@@ -66,7 +67,7 @@ class Tunnels:
     def _ensure_encrypted_vxlan(self) -> None:
         mtu = self._compute_mtu(encrypted=True)
         self.wireguard.ensure_device(
-            self.number, facts.wireguard_port(self.port), mtu + facts.VXLAN_HEADER_BYTES
+            self.number, wireguard_port(self.port), mtu + facts.VXLAN_HEADER_BYTES
         )
         self._ensure_vxlan(
             self.router,

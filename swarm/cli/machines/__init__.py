@@ -1,0 +1,1 @@
+"""The commands that log in to machines: `init ssh://…`, `node add` and `cluster upgrade`."""

@@ -1,0 +1,332 @@
+"""`swarmctl init ssh://…` and `swarmctl node add`: turn machines into nodes.
+
+Neither keeps a record. Each run looks at the machines, and does what is missing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from ipaddress import ip_address
+
+import click
+
+from swarm import api
+from swarm.cli.cluster.group import (
+    address_flags,
+    machine_flags,
+    parse_availability,
+    print_unlock_key,
+)
+from swarm.cli.framework.command import docker_command, was_given
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
+from swarm.cli.framework.flags import DURATION, STRING
+from swarm.cli.framework.session import Session
+from swarm.cli.machines import access
+from swarm.cli.machines.fleet import UNCHANGED, Fleet, stop_at, wait_for
+from swarm.cli.network.doctor import describe_fault
+from swarm.cli.node.update import change_node
+from swarm.cli.output.tables import tabulate
+from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
+from swarm.client import NotFoundError, SwarmError
+from swarm.client.endpoints import parse_ssh_address
+from swarm.client.machines import admission, software
+from swarm.client.machines.addresses import choose_addresses
+from swarm.client.machines.machine import SSH_LABEL, Machine, Target
+from swarm.client.machines.survey import Port
+from swarm.client.machines.upgrades import is_up, name_of, release_of, version_of
+from swarm.model.docker.enum_names import NODE_ROLE
+from swarm.model.host_access import missing_access, parse_allowed
+from swarm.model.networks import DEFAULT_DATA_PATH_PORT, node_port_of, partition_host_port
+from swarm.model.units import join_names
+
+_AGAIN = "Fix that, and run this command again. It continues where it has stopped."
+_OWN_PARAMETERS = ("machines", "allow", "plan", "role")
+_NODE_PARAMETERS = ("advertise_addr", "availability", "data_path_addr", "listen_addr")
+_DOCTOR_ATTEMPTS = 2  # the first may come before all nodes know the new ones
+
+
+def init_machines(ctx: click.Context, machines: Sequence[str]) -> int:
+    """Create a cluster with the flags of `swarmctl init`, and return the exit code."""
+    session: Session = ctx.obj
+    if ctx.params["force_new_cluster"]:
+        raise CliError("Run --force-new-cluster on the manager, without an address.", EXIT_USAGE)
+    roles = admission.choose_roles(len(machines))
+    setup = _Setup(ctx, machines, roles, ctx.params["data_path_port"])
+    setup.admit(_find_own_cluster(setup.machines), nodes=())
+    if ctx.params["plan"]:
+        return setup.print_plan()
+    setup.install(nodes=())
+    setup.create_cluster()
+    access.enter_cluster(session, setup.machines[0])
+    if ctx.params["autolock"] and (key := session.client.cluster.unlock_key()):
+        print_unlock_key(key)
+    setup.join_and_check()
+    user = session.client.users.get_caller().user.spec.annotations.name
+    click.echo(
+        f"All nodes reach each other. You are the admin {user}, in the context {session.context}."
+    )
+    return 0
+
+
+@docker_command("add", help="Install swarm on machines through SSH, and let them join")
+@address_flags
+@machine_flags
+@click.option(
+    "--role",
+    type=STRING,
+    default="worker",
+    help='Role of the nodes ("worker", "manager") (default "worker")',
+)
+@click.argument("machines", metavar="ssh://USER@HOST", nargs=-1, required=True)
+@click.pass_context
+def add(
+    ctx: click.Context, machines: Sequence[str], role: str, plan: bool, **_flags: object
+) -> int:
+    session: Session = ctx.obj
+    if role not in ("worker", "manager"):
+        raise CliError(f"unknown role {role}. Choose worker or manager.", EXIT_USAGE)
+    require_admin(session)
+    cluster, nodes = session.client.cluster.get().cluster, session.client.nodes.list()
+    setup = _Setup(ctx, machines, [role] * len(machines), cluster.network.data_path_port)
+    setup.admit(cluster.id, nodes)
+    if plan:
+        return setup.print_plan()
+    setup.install(nodes)
+    setup.join_and_check()
+    return 0
+
+
+def require_admin(session: Session) -> None:
+    """Raise CliError before any machine changes, unless the user may also change the cluster."""
+    if session.client.users.get_caller().user.spec.role != api.USER_ROLE_ADMIN:
+        raise CliError("Only an admin can add or upgrade nodes. See `swarmctl whoami`.")
+
+
+def label_node(session: Session, machine: Machine) -> None:
+    """Store the machine's SSH address in its node, unless the node has one."""
+    node, label = session.client.nodes.get(machine.survey.node_id).node, str(machine.address)
+    if SSH_LABEL not in node.spec.annotations.labels:
+        change_node(
+            session.client, node.id, lambda spec: spec.annotations.labels.update({SSH_LABEL: label})
+        )
+
+
+def _find_own_cluster(machines: Sequence[Machine]) -> str:
+    """Return the id of the cluster that an earlier `init` of these machines has begun, or ""."""
+    if not machines or not machines[0].survey.cluster_id:
+        return ""
+    first, list_names = machines[0], ("node", "ls", "--format={{.Hostname}}")
+    try:
+        labelled = first.run_swarmctl(*list_names, f"--filter=node.label={SSH_LABEL}")
+        strangers = set(first.run_swarmctl(*list_names)) - {one.name for one in machines}
+    except SwarmError as error:
+        raise CliError(
+            f"{first.name}: It is in a cluster, but isn't a working manager. {error.message}"
+        ) from None
+    would_grow = not all(one.survey.cluster_id for one in machines)
+    is_own = first.name in labelled and not (strangers and would_grow)
+    return first.survey.cluster_id if is_own else ""
+
+
+class _Setup:
+    """The steps that both commands share. Creating it logs in to the machines."""
+
+    def __init__(
+        self, ctx: click.Context, hosts: Sequence[str], roles: Sequence[str], udp_port: int | None
+    ) -> None:
+        parse_availability(ctx.params["availability"])
+        self._ctx = ctx
+        self._session: Session = ctx.obj
+        self._allowed = parse_allowed(ctx.params["allow"])
+        self._udp_ports = admission.list_udp_ports(udp_port or DEFAULT_DATA_PATH_PORT)
+        self._role_by_address = dict(zip(map(parse_ssh_address, hosts), roles, strict=True))
+        if len(self._role_by_address) < len(hosts):
+            raise CliError("You have named the same machine twice. Name it once.")
+        self._fleet = Fleet()
+        self.machines, self._problems = self._fleet.survey(self._role_by_address)
+        self._newcomers = [one for one in self.machines if not one.survey.cluster_id]
+        self._ip_by_machine = {one: one.survey.node_address for one in self.machines}
+        if listen_addr := ctx.params["listen_addr"]:
+            for machine in self._newcomers:
+                machine.survey = replace(machine.survey, listen_addr=listen_addr)
+
+    def admit(self, cluster_id: str, nodes: Sequence[api.NodeView]) -> None:
+        """Choose the addresses. Raise CliError with all reasons why machines can't join."""
+        twins = list(admission.find_twins({str(one.address): one.survey for one in self.machines}))
+        problems = self._problems + twins
+        for machine in self.machines:
+            if machine in self._newcomers:
+                ports = self._list_ports(machine)
+                found = admission.check_newcomer(machine.survey, ports, [v.node for v in nodes])
+            else:
+                found = admission.check_member(machine.survey, cluster_id)
+            problems += (f"{machine.name}: {problem}" for problem in found)
+        members = [
+            m.survey for m in self.machines if cluster_id and m.survey.cluster_id == cluster_id
+        ]
+        version_by_ip = {one.node_address: one.version for one in members if one.node_address}
+        version_by_ip |= {v.node.status.address: version_of(v) for v in nodes if v.manager.leader}
+        if self._newcomers and not twins:
+            problems += self._fit_newcomers(version_by_ip)
+        stop_at(problems, UNCHANGED)
+        if any(ip_address(self._ip_by_machine[one]).is_global for one in self._newcomers):
+            warning = "Only networks with the option `encrypted` hide their traffic."
+            print_warnings([f"The nodes use public addresses. {warning}"])
+
+    def _fit_newcomers(self, version_by_ip: Mapping[str, str]) -> Iterator[str]:
+        """Choose addresses that suit these nodes of the cluster, and yield the problems."""
+        ours = software.find_version()
+        for theirs in set(version_by_ip.values()):
+            if release_of(theirs)[:2] != release_of(ours)[:2]:
+                yield (
+                    f"The cluster runs {theirs}, but new nodes would get {ours}. Use the "
+                    "cluster's swarmctl, or run `swarmctl cluster upgrade` first."
+                )
+        surveys, wanted = (
+            [one.survey for one in self._newcomers],
+            self._ctx.params["advertise_addr"],
+        )
+        try:
+            chosen = choose_addresses(
+                surveys, partition_host_port(wanted or "")[0], [*version_by_ip]
+            )
+            self._ip_by_machine.update(zip(self._newcomers, chosen, strict=True))
+        except SwarmError as error:
+            yield error.message
+
+    def print_plan(self) -> int:
+        """Print what would happen, and return the exit code."""
+        action = f"would get {software.find_version()}"
+        self._print_table(
+            {m: action if m in self._newcomers else "has joined" for m in self.machines}
+        )
+        return EXIT_CHANGES if self._newcomers else EXIT_NOTHING_TO_DO
+
+    def install(self, nodes: Sequence[api.NodeView]) -> None:
+        """Start swarmd on the new machines, and test their ways to each other and to `nodes`."""
+        flags = ("--allow", ",".join(self._allowed)) if self._allowed else ()
+        stop_at(self._fleet.run(self._newcomers, lambda one: one.install(*flags)), _AGAIN)
+        own = {
+            one: [
+                Target(one.name, self._ip_by_machine[one], port) for port in self._list_ports(one)
+            ]
+            for one in self.machines
+        }
+        named = {one.survey.node_id for one in self.machines}
+        others = [t for v in nodes if is_up(v) and v.node.id not in named for t in _list_targets(v)]
+        advice = f"If an address is wrong, choose another with --advertise-addr.\n{_AGAIN}"
+        stop_at(self._fleet.test_ports(own, others), advice)
+
+    def _list_ports(self, machine: Machine) -> list[Port]:
+        ports = admission.list_tcp_ports(self._role_of(machine), machine.survey.join_port)
+        # The kernel has a node's UDP ports, so only `network doctor` can test them.
+        is_testable = machine in self._newcomers and not self._ctx.params["data_path_addr"]
+        return ports + self._udp_ports if is_testable else ports
+
+    def _role_of(self, machine: Machine) -> str:
+        """Return the role that a node has, or that a new machine will get."""
+        return machine.survey.role or self._role_by_address[machine.address]
+
+    def create_cluster(self) -> None:
+        first = self.machines[0]
+        if first in self._newcomers:
+            flags = self._repeat_flags(
+                first, [n for n in self._ctx.params if n not in _OWN_PARAMETERS]
+            )
+            stop_at(self._fleet.run([first], lambda one: one.create_cluster(flags)), _AGAIN)
+
+    def _repeat_flags(self, machine: Machine, names: Sequence[str]) -> list[str]:
+        """Return those of the named flags that the user has given, for a command on the machine."""
+        # The user's own --advertise-addr comes later, and overrides this one.
+        flags = [f"--advertise-addr={self._ip_by_machine[machine]}"]
+        for option in self._ctx.command.params:
+            if option.name in names and was_given(self._ctx, option.name):
+                given = self._ctx.params[option.name]
+                unit = "ns" if option.type is DURATION else ""
+                flags += (
+                    f"{option.opts[0]}={v}{unit}" for v in (given if option.multiple else [given])
+                )
+        return flags
+
+    def join_and_check(self) -> None:
+        for machine in self.machines:
+            stop_at(self._fleet.run([machine], self._join), _AGAIN)
+        stop_at(self._check_machines() + self._find_network_faults(), _AGAIN)
+        self._print_table(dict.fromkeys(self.machines, "ready"))
+
+    def _join(self, machine: Machine) -> None:
+        client = self._session.client
+        if not machine.survey.cluster_id:
+            tokens = client.cluster.join_tokens()
+            token = tokens.manager if self._role_of(machine) == "manager" else tokens.worker
+            flags = self._repeat_flags(machine, _NODE_PARAMETERS)
+            machine.join_cluster(token, tokens.join_addresses, flags)
+        node_id = machine.survey.node_id
+        try:
+            label_node(self._session, machine)
+        except NotFoundError:
+            raise CliError("It was removed. Run `swarmctl leave --force` on it.") from None
+        wait_for(
+            machine, lambda: "" if is_up(client.nodes.get(node_id)) else "the node to be ready"
+        )
+        if client.nodes.get(node_id).HasField("manager"):
+            access.remember_manager(self._session, machine)
+
+    def _check_machines(self) -> list[str]:
+        """Print each warning about the nodes once, and return their problems."""
+        names_by_warning = defaultdict[str, list[str]](list)
+
+        def check(machine: Machine) -> None:
+            warnings, problems = machine.check()
+            node = self._session.client.nodes.get(machine.survey.node_id).node
+            if missing := missing_access(self._allowed, node.description.engine.allowed):
+                problems.append(
+                    f"It keeps its settings, which don't allow {missing}. Set `allow` in "
+                    "/etc/swarm/swarmd.toml, and run `systemctl reload swarmd`."
+                )
+            if (role := NODE_ROLE.name_of(node.spec.role)) != self._role_by_address[
+                machine.address
+            ]:
+                warnings.append(
+                    f"It stays a {role}. Change that with `swarmctl node update --role`."
+                )
+            for warning in warnings:
+                names_by_warning[warning].append(machine.name)
+            if problems:
+                raise CliError(" ".join(problems))
+
+        problems = self._fleet.run(self.machines, check)
+        print_warnings(f"{join_names(sorted(n))}: {text}" for text, n in names_by_warning.items())
+        return problems
+
+    def _find_network_faults(self) -> list[str]:
+        """Return the lines of `network doctor` that name one of the machines."""
+        click.echo("Testing the network between the nodes", err=True)
+        names = {machine.name for machine in self.machines}
+        faults: list[str] = []
+        for _ in range(_DOCTOR_ATTEMPTS):
+            lines = map(describe_fault, self._session.client.networks.diagnose())
+            if not (faults := [line for line in lines if names & {*re.split("[ ,:]", line)}]):
+                break
+        return faults
+
+    def _print_table(self, status_by_machine: Mapping[Machine, str]) -> None:
+        rows = [
+            (one.name, one.survey.system, self._ip_by_machine[one], self._role_of(one), status)
+            for one, status in status_by_machine.items()
+        ]
+        click.echo(tabulate(rows).rstrip())
+
+
+def _list_targets(view: api.NodeView) -> list[Target]:
+    """Return the TCP ports on which a node listens."""
+    agent, join = view.node.description.images.address, view.manager.address
+    numbers = [
+        int(port) for one in (agent, join) if (port := partition_host_port(one)[1]).isdecimal()
+    ]
+    if join:
+        numbers.append(node_port_of(numbers[-1]))
+    return [Target(name_of(view), view.node.status.address, Port("tcp", n)) for n in numbers]

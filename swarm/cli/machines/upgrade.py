@@ -1,0 +1,274 @@
+"""`swarmctl cluster upgrade`: gives every node this swarmctl's version, one node at a time.
+
+It stops at the first failure and never goes back, because an old version may not read new state.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+import click
+
+from swarm import api
+from swarm.cli.cluster.backup import no_images_flag, save_backup
+from swarm.cli.cluster.group import read_unlock_key
+from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.flags import STRING
+from swarm.cli.framework.passwords import read_password
+from swarm.cli.framework.session import Session
+from swarm.cli.machines.fleet import UNCHANGED, Fleet, stop_at, wait_for
+from swarm.cli.machines.setup import label_node, require_admin
+from swarm.cli.service.change_flags import plan_flag
+from swarm.cli.service.plan import EXIT_CHANGES
+from swarm.client import SwarmError
+from swarm.client.contexts import find_managers
+from swarm.client.endpoints import parse_ssh_address, user_config_dir
+from swarm.client.machines import admission, software, upgrades
+from swarm.client.machines.machine import SSH_LABEL, Machine, Target
+from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_of
+from swarm.client.tokens import cluster_id_of
+from swarm.model.units import join_names
+
+_STEADY_S = 3.0  # a new agent needs a moment to report the tasks that it has lost
+
+
+@docker_command(
+    "upgrade",
+    help="Upgrade all nodes to the version of this swarmctl, through SSH",
+    epilog="Name the nodes that have joined by hand. The cluster knows the SSH addresses of the "
+    "others. The command first saves a backup in ~/.swarm/backups. If it stops, run it again.",
+)
+@no_images_flag
+@click.option(
+    "--password-file", type=STRING, help="Read the backup's password from a file (default: ask)"
+)
+@plan_flag
+@click.argument("machines", metavar="ssh://USER@HOST", nargs=-1)
+@click.pass_obj
+def upgrade(
+    session: Session,
+    machines: Sequence[str],
+    no_images: bool,
+    password_file: str | None,
+    plan: bool,
+) -> int:
+    steps = _Upgrade(session, machines)
+    steps.reach_managers(may_repair=not plan)
+    nodes = steps.find_machines()
+    if plan:
+        for view in nodes:
+            steps.print_node(view, "planned")
+    elif nodes:
+        unlock_key = _ask_for_unlock_key(session)
+        password = read_password(password_file, "password", confirm=True)
+        folder = user_config_dir(session.environment) / "backups"
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path = folder / f"{time.strftime('%Y%m%d-%H%M%S')}-before-{steps.version}.backup"
+        click.echo("Backing up the cluster", err=True)
+        save_backup(session.client, path, password, without_images=no_images)
+        steps.prepare_nodes()
+        steps.switch_nodes(unlock_key)
+    stop_at(steps.skipped, "Run this command again when they are back, or use `swarmctl node rm`.")
+    if plan and nodes:
+        return EXIT_CHANGES
+    click.echo(f"All nodes run {steps.version}.")
+    return 0
+
+
+def _ask_for_unlock_key(session: Session) -> str:
+    """Make sure that the user has the key, because stopped managers can no longer tell it."""
+    key = session.client.cluster.unlock_key()
+    if key and read_unlock_key() != key:
+        raise CliError(
+            "The managers lock when they restart, and you haven't given their unlock key. Get it "
+            "with `swarmctl swarm unlock-key`, and type it or pass it on stdin."
+        )
+    return key
+
+
+class _Upgrade:
+    """The steps of an upgrade. Creating it logs in to the machines that the user has named."""
+
+    def __init__(self, session: Session, hosts: Sequence[str]) -> None:
+        self.version = software.find_version()
+        # These lines name the outdated workers that are down.
+        self.skipped: list[str] = []
+        self._session, self._client = session, session.client
+        self._fleet = Fleet()
+        # A failed login is an error only if its node is up.
+        self._named, self._failed_logins = self._fleet.survey(
+            dict.fromkeys(map(parse_ssh_address, hosts))
+        )
+        # This has the nodes that are yet to be upgraded.
+        self._machine_by_node_id: dict[str, Machine] = {}
+        self._name_width = 0
+
+    def reach_managers(self, *, may_repair: bool) -> None:
+        """Raise SwarmError unless the managers answer.
+
+        With fewer than three managers, a version that doesn't start takes the quorum with it. Then
+        repair the named managers first.
+        """
+        try:
+            self._client.nodes.list()
+        except SwarmError:
+            if not (may_repair and self._repair_managers()):
+                raise
+        require_admin(self._session)
+
+    def _repair_managers(self) -> bool:
+        """Return True if there were stopped managers, which now run this version."""
+        session = self._session
+        _, token = find_managers(session.environment, session.hosts, session.context)
+        ours = [m for m in self._named if token and m.survey.cluster_id == cluster_id_of(token)]
+        stopped = [m for m in ours if m.survey.role == "manager" and not m.survey.is_running]
+        for machine in stopped:
+            stop_at(list(self._check_version(machine.name, machine.survey.version)), UNCHANGED)
+        key = read_unlock_key() if any(one.survey.has_lock for one in stopped) else ""
+        problems = self._fleet.run(stopped, lambda one: one.install(unlock_key=key))
+        stop_at(problems, "Repair that, and run this command again.")
+        return bool(stopped)
+
+    def find_machines(self) -> list[api.NodeView]:
+        """Return the nodes to upgrade, in order. Raise CliError with all that is in the way."""
+        nodes = self._client.nodes.list()
+        self._name_width = max(len(name_of(view)) for view in nodes)
+        stop_at(
+            [p for v in nodes for p in self._check_version(name_of(v), version_of(v))], UNCHANGED
+        )
+        found, problems = self._match_machines(nodes)
+        # The surveys have waited for the last step of an interrupted run.
+        nodes = self._client.nodes.list()
+        for view in nodes:
+            machine = found.get(view.node.id)
+            problems += (f"{name_of(view)}: {p}" for p in self._admit_node(view, machine, nodes))
+        chosen = [view for view in nodes if view.node.id in self._machine_by_node_id]
+        problems += self._find_obstacles([view for view in nodes if view not in chosen])
+        if problems:
+            stop_at(self._failed_logins + problems, UNCHANGED)
+        print_warnings(self._failed_logins)
+        self._test_ports(chosen)
+        return upgrades.sort_nodes(chosen)
+
+    def _check_version(self, name: str, version: str) -> Iterator[str]:
+        return (f"{name}: {problem}" for problem in upgrades.check_versions(version, self.version))
+
+    def _match_machines(
+        self, nodes: Sequence[api.NodeView]
+    ) -> tuple[dict[str, Machine], list[str]]:
+        """Log in to the nodes that may need it. Return machines by node id, and the problems."""
+        found: dict[str, Machine] = {}
+        problems: list[str] = []
+        for machine in self._named:
+            if not any(view.node.id == machine.survey.node_id for view in nodes):
+                problems.append(f"{machine.address} isn't a node of this cluster.")
+            elif (first := found.setdefault(machine.survey.node_id, machine)) is not machine:
+                problems.append(f"{first.address} and {machine.address} are the same node.")
+        expected = [
+            (parse_ssh_address(label), view)
+            for view in sorted(nodes, key=name_of)
+            if view.node.id not in found and (is_outdated(view, self.version) or not is_up(view))
+            if (label := view.node.spec.annotations.labels.get(SSH_LABEL))
+        ]
+        machines, failed = self._fleet.survey(dict(expected))
+        self._failed_logins += failed
+        machine_by_address = {machine.address: machine for machine in machines}
+        for address, view in expected:
+            machine = machine_by_address.get(address)
+            if machine and machine.survey.node_id == view.node.id:
+                found[view.node.id] = machine
+            elif machine:
+                self._failed_logins.append(
+                    f"{address} leads to another machine than the node {name_of(view)}. Correct it "
+                    f"with `swarmctl node update --label-add {SSH_LABEL}=ssh://USER@HOST`."
+                )
+        return found, problems
+
+    def _admit_node(
+        self, view: api.NodeView, machine: Machine | None, nodes: Sequence[api.NodeView]
+    ) -> Iterator[str]:
+        """Decide whether to upgrade or skip a node, and yield its problems."""
+        if is_up(view):
+            if not is_outdated(view, self.version):
+                return
+        elif not (machine and upgrades.is_half_upgraded(view, machine.survey, nodes)):
+            if version_of(view) != self.version:
+                self.skipped.append(
+                    f"Skipped {name_of(view)}, which is down with {version_of(view)}."
+                )
+            return
+        if machine is None:
+            yield "It has no working SSH address. Add ssh://USER@HOST to this command."
+            return
+        self._machine_by_node_id[view.node.id] = machine
+        yield from admission.check_system(machine.survey)
+        [port] = admission.list_tcp_ports("worker", machine.survey.join_port)
+        is_own = view.node.description.images.address.endswith(f":{port.number}")
+        if is_up(view) and port in machine.survey.used_ports and not is_own:
+            yield f"A program or a service uses {port}, which swarmd needs. Give it another port."
+
+    def _find_obstacles(self, nodes: Sequence[api.NodeView]) -> list[str]:
+        transfers = [view.transfer for view in self._client.transfers.list()]
+        return upgrades.find_obstacles(nodes, transfers if self._machine_by_node_id else ())
+
+    def _test_ports(self, nodes: Sequence[api.NodeView]) -> None:
+        """Raise CliError unless the nodes reach each other's agents at the port of this version."""
+        own: dict[Machine, list[Target]] = {}
+        for view in nodes:
+            machine = self._machine_by_node_id[view.node.id]
+            ports = admission.list_tcp_ports("worker", machine.survey.join_port)
+            own[machine] = [Target(name_of(view), view.node.status.address, one) for one in ports]
+        stop_at(self._fleet.test_ports(own), UNCHANGED)
+
+    def prepare_nodes(self) -> None:
+        machines = self._machine_by_node_id.values()
+        for machine in machines:
+            label_node(self._session, machine)
+        problems = self._fleet.run(machines, lambda one: one.install("--prepare"))
+        stop_at(problems, "No node was restarted. Fix that, and run this command again.")
+
+    def switch_nodes(self, unlock_key: str) -> None:
+        while True:
+            # The leader may have changed, or another manager may have failed.
+            nodes = upgrades.sort_nodes(self._client.nodes.list())
+            waiting = [view for view in nodes if view.node.id in self._machine_by_node_id]
+            if not waiting:
+                return
+            view = waiting[0]
+            if is_up(view):
+                advice = f"{_describe_stop(waiting)} Fix that, and run this command again."
+                stop_at(self._find_obstacles(nodes), advice)
+            machine = self._machine_by_node_id.pop(view.node.id)
+            problems = self._fleet.run([machine], partial(self._switch_node, view, unlock_key))
+            self.print_node(view, "failed" if problems else "ready")
+            again = f"run `swarmctl cluster upgrade {machine.address}`"
+            stop_at(problems, f"{_describe_stop(waiting[1:])} Repair {machine.name}, and {again}.")
+
+    def _switch_node(self, old: api.NodeView, unlock_key: str, machine: Machine) -> None:
+        client, is_manager = self._client, old.HasField("manager")
+        before = [view.task for view in client.tasks.list(node_ids=[old.node.id])]
+        service_ids = {task.service_id for task in before}
+
+        def find_missing() -> str:
+            view = client.nodes.get(old.node.id)
+            if not is_up(view) or version_of(view) != self.version:
+                return "the node to be ready"
+            now = client.tasks.list(service_ids=service_ids) if service_ids else ()
+            return join_names(upgrades.list_missing_tasks(before, [one.task for one in now]))
+
+        machine.install(unlock_key=unlock_key if is_manager else "")
+        if is_manager:
+            wait_for(machine, lambda: "" if machine.has_caught_up() else "the manager to catch up")
+        wait_for(machine, find_missing, _STEADY_S)
+
+    def print_node(self, view: api.NodeView, status: str) -> None:
+        change = f"{version_of(view)} -> {self.version}"
+        click.echo(f"{name_of(view):<{self._name_width}}   {change}   {status}")
+
+
+def _describe_stop(waiting: Sequence[api.NodeView]) -> str:
+    names = join_names([f"{name_of(view)} ({version_of(view)})" for view in waiting])
+    return f"Stopped before upgrading {names}." if names else "Stopped at the last node."

@@ -1,0 +1,5 @@
+"""Sets up and upgrades machines through SSH. See docs/decisions/0090-machines-through-ssh.md.
+
+`machine.py` runs each step, and `survey.py` reads what a machine says about itself. `addresses.py`,
+`admission.py` and `upgrades.py` decide without I/O. `software.py` packs what the machines get.
+"""

@@ -1,0 +1,46 @@
+# shellcheck shell=sh
+# Describe this machine as lines of KEY=VALUE for survey.py, and change nothing.
+# $1 is the text of deploy/python. A minimal Debian has neither Python nor `ip`.
+set +e
+exec 2>/dev/null
+
+has() { command -v "$1" >/dev/null; }
+read_setting() { sed -n "s/^ *$1 *= *[\"']\([^\"']*\).*/\1/p" /etc/swarm/swarmd.toml | grep .; }
+read_state() { sed -n "s/^ *\"$1\": \"\(.*\)\",*$/\1/p" "$state_dir/node.json" | grep .; }
+
+can_install_python() {
+    case $ID-$VERSION_ID in debian-9 | debian-1[01] | ubuntu-1* | ubuntu-2[0-2].*) return 1 ;; esac
+    has dnf || { has apt-get && ! has python3; }
+}
+
+# shellcheck disable=SC1091
+[ ! -e /etc/os-release ] || . /etc/os-release
+echo "system=${NAME%% GNU/Linux} $VERSION_ID"
+echo "kernel=$(uname -s)"
+# Clones of a disk share /etc/machine-id, and containers share the boot id.
+echo "identity=$(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"
+echo "hostname=$(read_setting hostname || uname -n)"
+if sh -c "$1" >/dev/null || can_install_python; then echo python=yes; fi
+
+state_dir=$(read_setting 'state[-_]dir' || echo /var/lib/swarm)
+echo "cluster_id=$(read_state cluster_id)"
+echo "node_id=$(read_state node_id)"
+if [ -n "$(read_state node_id)" ]; then
+    if [ -d "$state_dir/raft" ]; then echo role=manager; else echo role=worker; fi
+fi
+if [ -e "$state_dir/autolock" ]; then echo lock=yes; fi
+echo "listen_addr=$(read_state listen_addr || read_setting 'listen[-_]addr')"
+echo "version=$(/usr/local/bin/swarmctl --version | sed 's/.* //')"
+echo "node_address=$(swarmctl info --format '{{.Swarm.NodeAddr}}')"
+if swarmctl version >/dev/null; then echo running=yes; fi
+df -Pk /opt /var/lib "$state_dir" | awk 'NR > 1 { print "free_kib=" $4 }'
+
+if has ip; then
+    ip -o addr show up scope global | awk '{ print "address=" $4, $2 }'
+else
+    for address in $(hostname -I); do echo "address=$address"; done
+fi
+awk 'NR > 1 && $8 !~ /^0+$/ { print "route=" $1, $2, $8 }' /proc/net/route
+cat /proc/net/tcp /proc/net/tcp6 | awk '$4 == "0A" { print "tcp=" $2 }'
+cat /proc/net/udp /proc/net/udp6 | awk '$4 == "07" { print "udp=" $2 }'
+echo "time=$(date +%s)"

@@ -1,0 +1,89 @@
+"""Decides whether a cluster can be upgraded, in which order, and when a node is done."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+
+from swarm import api
+from swarm.client.machines.survey import Survey
+from swarm.model.tasks import is_desired_running, is_terminal, slot_key, task_name
+from swarm.model.transfers import describe_conflict, is_backup, is_running
+from swarm.model.units import blank_unprintable
+
+
+def name_of(view: api.NodeView) -> str:
+    return blank_unprintable(view.node.description.hostname) or view.node.id
+
+
+def version_of(view: api.NodeView) -> str:
+    return blank_unprintable(view.node.description.engine.engine_version)
+
+
+def release_of(version: str) -> tuple[int, ...]:
+    """Return (0, 2, 0) for "0.2.0+g1a2b3c4d", or () if the text is no version."""
+    found = re.match(r"([0-9]{1,9})\.([0-9]{1,9})\.([0-9]{1,9})", version)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def is_up(view: api.NodeView) -> bool:
+    """Return True if the node is ready. A manager must also vote."""
+    votes = view.manager.reachability == api.REACHABILITY_REACHABLE and not view.manager.learner
+    is_worker = view.node.spec.role == api.NODE_ROLE_WORKER and not view.HasField("manager")
+    return view.node.status.state == api.NODE_STATE_READY and (votes or is_worker)
+
+
+def is_outdated(view: api.NodeView, version: str) -> bool:
+    """Return True if the node may run other code. Some versions don't name exact code."""
+    return version_of(view) != version or version.endswith((".dirty", "+unknown"))
+
+
+def check_versions(old: str, new: str) -> Iterator[str]:
+    """Yield the reason why a node can't go from one version to the other."""
+    before, after = release_of(old), release_of(new)
+    if not before:
+        return
+    major, minor, _ = before
+    if after < before:
+        yield f"It has {old}, and a downgrade to {new} isn't possible. Use a newer swarmctl."
+    elif after[:2] not in ((major, minor), (major, minor + 1), (major + 1, 0)):
+        yield (
+            f"It has {old}, so {new} would skip a release. Upgrade with swarmctl "
+            f"{major}.{minor + 1} first."
+        )
+
+
+def is_half_upgraded(view: api.NodeView, survey: Survey, nodes: Sequence[api.NodeView]) -> bool:
+    """Return True if an upgrade may be the reason why this node is down."""
+    leaders = [one for one in nodes if one.manager.leader and view.HasField("manager")]
+    return any(survey.version != version_of(one) for one in (view, *leaders))
+
+
+def find_obstacles(others: Iterable[api.NodeView], transfers: Iterable[api.Transfer]) -> list[str]:
+    """Return why no working node may restart now."""
+    problems = [
+        f"{name_of(view)}: This manager is down. Start or unlock it, or run `swarmctl node demote`."
+        for view in others
+        if view.HasField("manager") and not is_up(view)
+    ]
+    return problems + [
+        describe_conflict(t) for t in transfers if is_running(t) and not is_backup(t)
+    ]
+
+
+def sort_nodes(nodes: Iterable[api.NodeView]) -> list[api.NodeView]:
+    """Sort the followers first, then the leader, then the workers.
+
+    A node that needs a repair precedes others of its role, so a bad version breaks no second one.
+    """
+    return sorted(
+        nodes, key=lambda v: (not v.HasField("manager"), is_up(v), v.manager.leader, name_of(v))
+    )
+
+
+def list_missing_tasks(before: Iterable[api.Task], now: Iterable[api.Task]) -> list[str]:
+    """Return the names of the replicas that ran before a restart, and now wait to run again."""
+    slots = {slot_key(task) for task in before if task.status.state == api.TASK_STATE_RUNNING}
+    wanted = [task for task in now if is_desired_running(task) and not is_terminal(task)]
+    slots -= {slot_key(task) for task in wanted if task.status.state == api.TASK_STATE_RUNNING}
+    return sorted({task_name(task) for task in wanted if slot_key(task) in slots})

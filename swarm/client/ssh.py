@@ -1,0 +1,260 @@
+"""Runs scripts on other machines and forwards ports, with the system's `ssh`.
+
+That program knows the user's keys, jump hosts and known hosts. A process has one connection to
+each machine, which all its scripts and tunnels share. See ControlMaster in ssh_config(5).
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+import time
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from threading import RLock, Thread
+
+from swarm.client.endpoints import SshAddress
+from swarm.client.errors import SwarmError, UnusableEndpointError
+from swarm.model.units import blank_unprintable
+
+_OUTPUT_BYTES_MAX = 4 << 20
+_LINE_BYTES_MAX = 16 << 10  # a user's token must fit
+_LINES_SHOWN = 15
+_TUNNEL_CONNECT_S = 5  # the next manager is tried after this time
+_RETRY_PAUSE_S = 10.0  # servers ban a client whose logins keep failing
+_EXIT_WAIT_S = 1.0
+# This line separates a script's output from banners, and from the greetings of a login shell.
+_MARK = f"swarm-{os.urandom(8).hex()}"
+_MASTER_OPTIONS = (
+    "ControlMaster=yes",
+    "ControlPersist=no",
+    "ClearAllForwardings=yes",
+    "ForwardAgent=no",
+    "ForwardX11=no",
+    "LogLevel=INFO",
+    "RemoteCommand=none",
+    "RequestTTY=no",
+    "ServerAliveCountMax=6",
+    "ServerAliveInterval=5",
+    "StreamLocalBindUnlink=yes",
+)
+# Some commands still talk to the managers after Ctrl-C, such as `compose up`.
+_IGNORING_CTRL_C = ("sh", "-c", 'trap "" INT; exec "$@"', "sh")
+_AS_ROOT = ("sh", "-c", '[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"', "sh")
+# If the connection breaks, the second `cat` takes the output. So a script never stops halfway.
+_WRAPPER = f"""echo; echo {_MARK}
+{{ sh -ec "$1"; code=$?; echo; echo {_MARK} $code; }} 2>&1 | {{ cat; cat >/dev/null; }}"""
+
+_connection_by_address: dict[SshAddress, SshConnection] = {}
+
+
+class ScriptError(SwarmError):
+    """A script has ended with an error. `lines` is its output."""
+
+    def __init__(self, lines: list[str]) -> None:
+        super().__init__(_quote_output("A command has failed.", lines))
+        self.lines = lines
+
+
+def get_connection(address: SshAddress) -> SshConnection:
+    """Return this process's connection to a machine, which may not be open yet."""
+    return _connection_by_address.setdefault(address, SshConnection(address))
+
+
+@atexit.register
+def close_connections() -> None:
+    while _connection_by_address:
+        _connection_by_address.popitem()[1].close()
+
+
+class SshConnection:
+    """A thread-safe connection to one machine. It ends with this process, even after SIGKILL."""
+
+    def __init__(self, address: SshAddress) -> None:
+        self.address = address
+        self._lock = RLock()
+        self._folder = ""
+        self._master: _Program | None = None
+        self._forwarded: set[str] = set()
+        self._failure, self._retry_at = "", 0.0
+
+    def open(self, timeout_s: int) -> None:
+        """Log in, unless the connection is open. `ssh` may ask questions on the terminal.
+
+        The user's own ConnectTimeout overrides `timeout_s`. Failures raise UnusableEndpointError.
+        """
+        with self._lock:
+            if self._master is not None and self._master.is_running():
+                return
+            if time.monotonic() < self._retry_at:
+                raise UnusableEndpointError(self._failure)
+            master = self._start_master(timeout_s)
+            if not master.skip_to(_MARK):
+                master.close()
+                self._failure = _quote_output(f"Can't log in to {self.address}.", master.last_lines)
+                self._retry_at = time.monotonic() + _RETRY_PAUSE_S
+                raise UnusableEndpointError(self._failure)
+            master.read_in_background()
+
+    def _start_master(self, timeout_s: int) -> _Program:
+        if shutil.which("ssh") is None:
+            raise UnusableEndpointError(f"{self.address} needs the program ssh. Install OpenSSH.")
+        if self._master is not None:
+            self._master.close()
+        self._forwarded.clear()
+        # TMPDIR may be too long for the path of a socket.
+        self._folder = self._folder or tempfile.mkdtemp(prefix="swarm-ssh-", dir="/tmp")
+        Path(self._folder, "control").unlink(missing_ok=True)
+        destination = self.address.to_arguments()
+        options = [f"-o{option}" for option in _MASTER_OPTIONS]
+        settings = subprocess.run(["ssh", "-G", *destination], capture_output=True, check=False)
+        if b"connecttimeout none" in settings.stdout:
+            options.append(f"-oConnectTimeout={timeout_s}")
+        ssh = ("ssh", "-S", f"{self._folder}/control", *options, *destination)
+        # `cat` ends when this process no longer holds its stdin.
+        self._master = _Program(*_IGNORING_CTRL_C, *ssh, f"echo; echo {_MARK}; exec cat")
+        return self._master
+
+    def close(self) -> None:
+        if self._master is not None:
+            self._master.close()
+        if self._folder:
+            shutil.rmtree(self._folder, ignore_errors=True)
+
+    def forward(self, target: str) -> str:
+        """Return the path of a unix socket that leads to HOST:PORT, as the machine sees it.
+
+        A broken connection is opened again with the same path. Raise UnusableEndpointError.
+        """
+        with self._lock:
+            self.open(_TUNNEL_CONNECT_S)
+            path = f"{self._folder}/{hash(target):x}"
+            if target not in self._forwarded:
+                request = self._through_master("-O", "forward", "-L", f"{path}:{target}")
+                if subprocess.run(request, capture_output=True, check=False).returncode:
+                    raise UnusableEndpointError(f"ssh can't forward to {target} on {self.address}.")
+                self._forwarded.add(target)
+            return path
+
+    def explain_closed_tunnel(self) -> str:
+        """Return why the machine has refused to forward a connection, or ""."""
+        said = " ".join(self._master.last_lines.copy()) if self._master else ""
+        if "administratively prohibited" in said:
+            return (
+                f"The SSH server of {self.address.host} forbids tunnels. Set `AllowTcpForwarding "
+                "local` in its sshd_config, and check the options of your key."
+            )
+        return "Check that swarmd runs there as a manager." if "connect failed" in said else ""
+
+    def run(self, script: str, stdin: bytes, report: Callable[[str], None]) -> list[str]:
+        """Run a shell script as root, and return the lines of its stdout and stderr.
+
+        `report` gets each line when it arrives. Other users of both machines can see the script, so
+        pass secrets in `stdin`. Raise ScriptError, or SwarmError if the outcome is unknown.
+        """
+        with self._start_script(script) as program:
+            Thread(target=program.write_and_close, args=(stdin,), daemon=True).start()
+            lines: list[str] = []
+            for line in program.lines:
+                if line == f"{_MARK} 0":
+                    return lines
+                if line.startswith(_MARK):
+                    raise ScriptError(lines)
+                lines.append(line)
+                report(line)
+        raise SwarmError("The SSH connection broke. The machine finishes its step by itself.")
+
+    @contextmanager
+    def hold(self, script: str) -> Generator[None]:
+        """Keep a script running as root. It must print "ready", and end when its stdin does."""
+        with self._start_script(script) as program:
+            if not program.skip_to("ready"):
+                raise ScriptError(list(program.last_lines))
+            yield
+            program.write_and_close(b"")
+            program.skip_to(f"{_MARK} 0")
+
+    @contextmanager
+    def _start_script(self, script: str) -> Generator[_Program]:
+        command = shlex.join([*_AS_ROOT, "sh", "-c", _WRAPPER, "sh", script])
+        program = _Program(*self._through_master(), command)
+        try:
+            if not program.skip_to(_MARK):
+                problem = "Can't run a command."
+                if any("sudo" in line for line in program.last_lines):
+                    problem = "Can't become root. Log in as root, or allow sudo without a password."
+                raise SwarmError(_quote_output(problem, program.last_lines))
+            yield program
+        finally:
+            program.close()
+
+    def _through_master(self, *options: str) -> list[str]:
+        # If the master is gone, the failing proxy keeps ssh from making a connection of its own.
+        alone = ("-F", os.devnull, "-oProxyCommand=false")
+        return ["ssh", *alone, "-S", f"{self._folder}/control", *options, "--", self.address.host]
+
+
+class _Program:
+    """A running `ssh`. `lines` yields its output, without control characters and empty lines."""
+
+    def __init__(self, *words: str) -> None:
+        pipe = subprocess.PIPE
+        self._process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)
+        self._reader: Thread | None = None
+        self.last_lines = deque[str](maxlen=_LINES_SHOWN)
+        self.lines = self._read_lines()
+
+    def _read_lines(self) -> Iterator[str]:
+        assert self._process.stdout is not None
+        size = 0
+        while data := self._process.stdout.readline(_LINE_BYTES_MAX):
+            size += len(data)
+            if size > _OUTPUT_BYTES_MAX:
+                self._process.terminate()
+                raise SwarmError(f"The machine has printed over {_OUTPUT_BYTES_MAX >> 20} MiB.")
+            if line := blank_unprintable(data.decode(errors="replace")).rstrip():
+                self.last_lines.append(line)
+                yield line
+
+    def skip_to(self, line: str) -> bool:
+        """Read up to this line. Return False if the output ends first."""
+        return line in self.lines
+
+    def read_in_background(self) -> None:
+        def read() -> None:
+            # `close` may close the stream, which raises ValueError.
+            with suppress(SwarmError, ValueError):
+                deque(self.lines, maxlen=0)
+
+        self._reader = Thread(target=read, daemon=True)
+        self._reader.start()
+
+    def write_and_close(self, data: bytes) -> None:
+        assert self._process.stdin is not None
+        with suppress(OSError, ValueError), self._process.stdin as stdin:
+            stdin.write(data)
+
+    def is_running(self) -> bool:
+        return self._process.poll() is None
+
+    def close(self) -> None:
+        assert self._process.stdout is not None
+        self._process.terminate()
+        self._process.wait()
+        self.write_and_close(b"")
+        if self._reader is not None:
+            # The output ends when a jump host's ssh has ended too.
+            self._reader.join(_EXIT_WAIT_S)
+        if self._reader is None or not self._reader.is_alive():
+            self._process.stdout.close()
+
+
+def _quote_output(problem: str, lines: Iterable[str]) -> str:
+    shown = [line for line in lines if not line.startswith(_MARK)][-_LINES_SHOWN:]
+    return "\n    ".join([problem, *shown])
