@@ -239,10 +239,12 @@ start_in_background() {
     fi
     say "Starting swarmd in the background. Its log is /var/log/swarmd.log"
     command_line=$(sed -n 's/^ExecStart=//p' /usr/local/lib/systemd/system/swarmd.service)
+    old_lines=$(grep -cs "" /var/log/swarmd.log || true)
     # shellcheck disable=SC2086
     setsid $command_line </dev/null >>/var/log/swarmd.log 2>&1 9<&- &
     until swarmctl info >/dev/null 2>&1; do
-        kill -0 $! 2>/dev/null || fail_to_start "$(tail -n 12 /var/log/swarmd.log)"
+        kill -0 $! 2>/dev/null ||
+            fail_to_start "$(tail -n +$((old_lines + 1)) /var/log/swarmd.log | tail -n 12)"
         sleep 0.1
     done
 }

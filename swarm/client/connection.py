@@ -341,7 +341,7 @@ class Connection:
         is_remote = not all(endpoint.is_unix for endpoint in endpoints)
         if is_remote and self._credentials and (problem := find_token_problem(self._credentials)):
             return InvalidTokenError(problem)
-        if "handshake" in details or "certificate" in details:
+        if "ssl_error" in details or "certificate" in details:
             return InvalidTokenError(
                 f"Cannot connect to swarmd at {names}. Your token belongs to another cluster, or "
                 "its root is no longer accepted. Ask an admin for a new one."
@@ -356,7 +356,7 @@ class Connection:
             # A manager that no longer accepts the token's root just closes the connection.
             hint = "Either swarmd is down, or your token's root is too old. Ask an admin."
         else:
-            hint = "Check the address, and that swarmd is running there."
+            hint = "Check the address and the firewall, and that swarmd is running there."
         return SwarmError(f"Cannot connect to swarmd at {names}. {hint}")
 
 

@@ -30,7 +30,7 @@ from swarm.cli.network.doctor import describe_fault
 from swarm.cli.node.update import change_node
 from swarm.cli.output.tables import tabulate
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
-from swarm.client import NotFoundError, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.endpoints import parse_ssh_address
 from swarm.client.machines import admission, software
 from swarm.client.machines.addresses import choose_addresses
@@ -216,7 +216,8 @@ class _Setup:
             for one in self.machines
         }
         named = {one.survey.node_id for one in self.machines}
-        others = [t for v in nodes if is_up(v) and v.node.id not in named for t in _list_targets(v)]
+        node_ids = [view.node.id for view in nodes if is_up(view) and view.node.id not in named]
+        others = [one for key in node_ids for one in _list_targets(self._session.client, key)]
         advice = f"If an address is wrong, choose another with --advertise-addr.\n{_AGAIN}"
         stop_at(self._fleet.test_ports(own, others), advice)
 
@@ -321,8 +322,9 @@ class _Setup:
         click.echo(tabulate(rows).rstrip())
 
 
-def _list_targets(view: api.NodeView) -> list[Target]:
+def _list_targets(client: Client, node_id: str) -> list[Target]:
     """Return the TCP ports on which a node listens."""
+    view = client.nodes.get(node_id)
     agent, join = view.node.description.images.address, view.manager.address
     numbers = [
         int(port) for one in (agent, join) if (port := partition_host_port(one)[1]).isdecimal()

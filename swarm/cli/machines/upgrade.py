@@ -206,7 +206,9 @@ class _Upgrade:
         self._machine_by_node_id[view.node.id] = machine
         yield from admission.check_system(machine.survey)
         [port] = admission.list_tcp_ports("worker", machine.survey.join_port)
-        is_own = view.node.description.images.address.endswith(f":{port.number}")
+        # A list of nodes lacks their agents' addresses.
+        agent_address = self._client.nodes.get(view.node.id).node.description.images.address
+        is_own = agent_address.endswith(f":{port.number}")
         if is_up(view) and port in machine.survey.used_ports and not is_own:
             yield f"A program or a service uses {port}, which swarmd needs. Give it another port."
 

@@ -28,6 +28,8 @@ _OPTIONS = (
     ("grpc.enable_http_proxy", 0),
 )
 _TLS_OPTIONS = (*_OPTIONS, ("grpc.ssl_target_name_override", "swarm-manager"))
+# This option also limits a handshake. A tunnel's machine is known to be up, but it may be far away.
+_TUNNEL_OPTIONS = (*(dict(_TLS_OPTIONS) | {"grpc.min_reconnect_backoff_ms": 5000}).items(),)
 
 
 class FullChannel:
@@ -63,7 +65,8 @@ class FullChannel:
             tls = grpc.ssl_channel_credentials(
                 credentials.root_certificate_pem, credentials.key_pem, credentials.certificate_pem
             )
-            self._channel = grpc.secure_channel(target, tls, options=_TLS_OPTIONS)
+            options = _TUNNEL_OPTIONS if target.startswith("unix:") else _TLS_OPTIONS
+            self._channel = grpc.secure_channel(target, tls, options=options)
 
     def call(self, method: MethodDescriptor, request: Any, timeout: float | None = None) -> Any:
         requests = "stream" if method.client_streaming else "unary"

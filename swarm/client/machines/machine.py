@@ -97,7 +97,11 @@ class Machine:
         """Run install.sh with this process's software. Then unlock the node, if it is locked."""
         self.report("Sending the software")
         stdin = f"{unlock_key}\n".encode() + software.pack_release()
-        self._run(_INSTALL, *flags, stdin=stdin)
+        try:
+            self._run(_INSTALL, *flags, stdin=stdin)
+        except ScriptError as error:
+            # If the script explains its failure, leave out the steps that have worked.
+            raise SwarmError(error.message.rpartition("    install.sh: ")[2]) from None
 
     def create_cluster(self, flags: Sequence[str]) -> None:
         """Run `swarmctl init`, and label the node in the same step."""

@@ -155,6 +155,13 @@ def test_token_of_another_cluster_gets_a_clear_error(node_listener) -> None:
         list_with_token(host, create_root("cluster2", now=datetime.now(UTC)))
 
 
+def test_silent_port_is_not_blamed_on_the_token() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        host = f"127.0.0.1:{silent.getsockname()[1]}"
+        with pytest.raises(SwarmError, match="Check the address and the firewall"):
+            list_with_token(host, create_root("cluster1", now=datetime.now(UTC)))
+
+
 @pytest.mark.parametrize(("days", "reason"), [(-3, "expired at"), (3, "is not valid before")])
 def test_expired_or_future_token_gets_a_clear_error(node_listener, days: int, reason: str) -> None:
     with pytest.raises(SwarmError, match=f"^Your token {reason}"):

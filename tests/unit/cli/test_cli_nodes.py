@@ -162,7 +162,7 @@ def test_init(manager, swarmctl, words) -> None:
         (
             ("-H", "foo://x", "node", "ls"),
             125,
-            'invalid host "foo://x": write unix://PATH or HOST:PORT',
+            'invalid host "foo://x": write unix://PATH, HOST:PORT or ssh://USER@HOST',
         ),
     ],
 )

@@ -1,0 +1,174 @@
+"""Which machines become nodes, with which addresses, and how they are upgraded."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from swarm import api
+from swarm.client import SwarmError
+from swarm.client.endpoints import parse_endpoints, parse_ssh_address
+from swarm.client.machines import admission, upgrades
+from swarm.client.machines.addresses import choose_addresses
+from swarm.client.machines.survey import Survey, parse_survey
+
+GOOD = ("kernel=Linux", "python=yes", "time=0", "free_kib=9000000", "hostname=n1", "identity=a")
+
+
+def survey(*lines: str) -> Survey:
+    return parse_survey([*GOOD, *lines], now_s=0)
+
+
+def choose(*addresses: str, wanted: str = "", known: tuple[str, ...] = ()) -> list[str]:
+    """Choose for two machines. "N" in an address stands for the machine's number."""
+    route = "route=ens10 0000090A 0000FFFF"  # 10.9.0.0/16
+    surveys = [survey(route, *(f"address={a}".replace("N", n) for a in addresses)) for n in "12"]
+    return choose_addresses(surveys, wanted, known)
+
+
+@pytest.mark.parametrize(
+    ("addresses", "chosen"),
+    [
+        (["5.5.5.N/24 eth0", "10.0.0.N/24 eth1"], "10.0.0.2"),
+        (["5.5.5.N/24 eth0", "172.17.0.N/16 docker0"], "5.5.5.2"),
+        (["10.0.2.15/24 eth0", "192.168.56.N/24 eth1"], "192.168.56.2"),
+        (["5.5.5.N/32 eth0", "10.9.0.N/32 ens10"], "10.9.0.2"),
+        (["5.5.5.N/24 eth0", "10.0.N.5/24 eth1"], "5.5.5.2"),
+        (["10.0.N.5/24 eth0", "2a01::N/64 eth0"], "10.0.2.5"),
+        (["2a01::N/64 eth0"], "2a01::2"),
+    ],
+)
+def test_machines_get_the_most_private_common_network(addresses: list[str], chosen: str) -> None:
+    assert choose(*addresses)[1] == chosen
+
+
+def test_two_shared_networks_need_a_flag_or_a_cluster() -> None:
+    both = ("10.0.0.N/24 eth0", "10.1.0.N/24 eth1")
+    with pytest.raises(SwarmError, match=r"--advertise-addr INTERFACE.\n.*10.1.0.1/24 on eth1"):
+        choose(*both)
+    assert choose(*both, wanted="eth1") == ["10.1.0.1", "10.1.0.2"]
+    assert choose(*both, known=("10.1.0.9",)) == ["10.1.0.1", "10.1.0.2"]
+
+
+def test_new_node_of_a_public_cluster_gets_a_public_address() -> None:
+    assert choose("5.5.5.N/24 eth0", "10.0.0.N/24 eth1", known=("6.6.6.6",))[0] == "5.5.5.1"
+
+
+def test_machine_without_ip_has_interfaces_from_its_routes() -> None:
+    assert choose("5.5.5.N", "10.9.0.N", wanted="ens10") == ["10.9.0.1", "10.9.0.2"]
+
+
+@pytest.mark.parametrize(("wanted", "said"), [("wg0", "no address on"), ("5.5.5.5", "interface")])
+def test_flag_that_fits_no_machine_is_refused(wanted: str, said: str) -> None:
+    with pytest.raises(SwarmError, match=said):
+        choose("10.0.0.N/24 eth0", wanted=wanted)
+
+
+def test_cluster_has_one_manager_or_three() -> None:
+    assert [admission.choose_roles(n).count("manager") for n in (1, 2, 3, 6)] == [1, 1, 3, 3]
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("kernel=FreeBSD", "needs Linux"),
+        ("python=", "no usable Python"),
+        ("free_kib=1024", "Only 1MiB"),
+        ("time=-7200", "2 hours behind"),
+        ("tcp=00000000:0949", "TCP port 2377. Stop it, or choose other ports with --listen-addr"),
+    ],
+)
+def test_unfit_machine_gets_one_reason(line: str, said: str) -> None:
+    [problem] = admission.check_newcomer(
+        survey(line), admission.list_tcp_ports("manager", 2377), []
+    )
+    assert said in problem
+
+
+def test_hostname_is_taken_unless_its_join_broke_off() -> None:
+    row = node("n1").node
+    assert not list(admission.check_newcomer(survey(), [], [row]))
+    row.description.engine.runtime = "oci"
+    assert "already has a node" in next(admission.check_newcomer(survey(), [], [row]))
+
+
+def test_one_machine_or_hostname_twice_is_refused() -> None:
+    same, namesake = admission.find_twins({"a": survey(), "b": survey(), "c": survey("identity=c")})
+    assert same.startswith("a and b are the same machine")
+    assert namesake.startswith("a and c both have the hostname n1")
+
+
+@pytest.mark.parametrize("line", ["time=", "address=x", "route=eth0 00", "tcp=zz"])
+def test_damaged_survey_is_an_error(line: str) -> None:
+    with pytest.raises(SwarmError, match="Can't read"):
+        survey(line)
+
+
+@pytest.mark.parametrize(
+    "text", ["-oX=y", "-l@n1", "a@-n1", "n1;id", "$(id)@n1", "a:secret@n1", ""]
+)
+def test_address_that_ssh_could_misread_is_refused(text: str) -> None:
+    with pytest.raises(SwarmError, match="write ssh://") as error:
+        parse_ssh_address(f"ssh://{text}")
+    assert "secret" not in error.value.message
+
+
+def test_tunnel_leads_to_the_managers_port_unless_named() -> None:
+    plain, full = parse_endpoints(["ssh://n1,ssh://anna@[::1]:22/10.0.0.1:5001"])
+    assert (plain.target, full.target) == ("127.0.0.1:2378", "10.0.0.1:5001")
+    assert full.ssh.to_arguments() == ["-lanna", "-p22", "--", "::1"]
+
+
+def node(name: str, role: str = "worker", *, up: bool = True) -> api.NodeView:
+    view = api.NodeView()
+    view.node.description.hostname, view.node.description.engine.engine_version = name, "0.2.0"
+    view.node.status.state = api.NODE_STATE_READY if up else api.NODE_STATE_DOWN
+    view.node.spec.role = api.NODE_ROLE_WORKER if role == "worker" else api.NODE_ROLE_MANAGER
+    if role != "worker":
+        view.manager.leader = role == "leader"
+        view.manager.reachability = api.REACHABILITY_REACHABLE
+    return view
+
+
+@pytest.mark.parametrize(
+    ("new", "said"),
+    [("0.9.1+gab", ""), ("0.10.3", ""), ("1.0.0", ""), ("0.9.0", "downgrade"), ("0.11.0", "skip")],
+)
+def test_upgrade_goes_at_most_one_release_ahead(new: str, said: str) -> None:
+    problem = "".join(upgrades.check_versions("0.9.1", new))
+    assert said in problem if said else not problem
+
+
+def test_order_is_repairs_followers_leader_workers() -> None:
+    nodes = [node("a"), node("b", "leader"), node("c", "follower"), node("d", "follower", up=False)]
+    assert "".join(map(upgrades.name_of, upgrades.sort_nodes(nodes))) == "dcba"
+
+
+def test_only_a_node_with_other_software_is_repaired() -> None:
+    down, old = node("a", "follower", up=False), survey("version=0.2.0")
+    nodes = [down, node("b", "leader")]
+    assert not upgrades.is_half_upgraded(down, old, nodes)
+    assert upgrades.is_half_upgraded(down, replace(old, version="0.3.0"), nodes)
+
+
+def test_lost_manager_and_running_move_hold_up_an_upgrade() -> None:
+    nodes = [node("a", up=False), node("b", "follower", up=False)]
+    transfers = [
+        api.Transfer(kind=kind, phase=api.TRANSFER_PHASE_INSTALLING, volumes=["db"])
+        for kind in (api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_MOVE)
+    ]
+    manager, move = upgrades.find_obstacles(nodes, transfers)
+    assert manager.startswith("b: This manager is down")
+    assert move.startswith("The move of db hasn't ended")
+
+
+def test_upgrade_waits_only_for_replicas_that_ran_before() -> None:
+    def tasks(*states: api.TaskState.ValueType) -> list[api.Task]:
+        fields = {"service_name": "web", "desired_state": api.TASK_STATE_RUNNING}
+        statuses = (api.TaskStatus(state=state) for state in states)
+        return [api.Task(slot=n, status=status, **fields) for n, status in enumerate(statuses, 1)]
+
+    runs, starts = api.TASK_STATE_RUNNING, api.TASK_STATE_STARTING
+    before, now = tasks(runs, runs, starts, runs), tasks(runs, starts, starts)
+    assert upgrades.list_missing_tasks(before, now) == ["web.2"]
