@@ -3,6 +3,9 @@
 from swarm import api
 from swarm.model.docker.enum_names import CONDITION_KIND
 
+# The managers and the agent give this reason, depending on which of them stops the task.
+SHUT_DOWN = "its machine shut down"
+
 _ADVICE_BY_KIND = {
     api.CONDITION_KIND_DISK: "See what uses the space with `swarmctl system df`.",
     api.CONDITION_KIND_MEMORY: "See what uses the memory with `swarmctl stats`.",

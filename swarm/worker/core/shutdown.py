@@ -11,7 +11,6 @@ from collections.abc import Iterable
 
 from swarm.worker.core.task import TaskStateMachine
 
-SHUT_DOWN = "its machine shut down"
 RESTARTED = "its machine restarted"
 
 

@@ -15,6 +15,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.model.conditions import SHUT_DOWN
 from swarm.model.scale import Scale
 from swarm.model.timers import Wakeups
 from swarm.worker.core import effects, events, task_messages
@@ -37,7 +38,7 @@ from swarm.worker.core.session import (
     Subscribe,
     Unsubscribe,
 )
-from swarm.worker.core.shutdown import RESTARTED, SHUT_DOWN, Shutdown
+from swarm.worker.core.shutdown import RESTARTED, Shutdown
 from swarm.worker.core.steps import Steps
 from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes

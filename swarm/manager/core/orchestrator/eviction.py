@@ -13,7 +13,7 @@ from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import holds, records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.model.conditions import conditions_of, is_blocked, is_shutting_down
+from swarm.model.conditions import SHUT_DOWN, conditions_of, is_blocked, is_shutting_down
 from swarm.model.containers import is_one_off
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import data_of, has_process, is_desired_running, is_terminal
@@ -56,7 +56,7 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
             yield Eviction.NODE_UNFIT, f"assigned node no longer allows {missing}"
     if is_blocked(node):
         if is_shutting_down(node):
-            yield Eviction.NODE_SHUTTING_DOWN, "its machine shut down"
+            yield Eviction.NODE_SHUTTING_DOWN, SHUT_DOWN
         yield Eviction.NODE_BLOCKED, f"assigned node {conditions_of(node)[0].message}"
     if (info := nodes.get(node.id)) is not None and info.is_overcommitted:
         yield Eviction.NODE_OVERCOMMITTED, "assigned node no longer has room for it"
