@@ -7,7 +7,6 @@ from copy import deepcopy
 from typing import Any
 
 from swarm import api
-from swarm.host.priority import choose_oom_score
 from swarm.model import defaults
 from swarm.model.devices import is_cdi_name
 from swarm.model.docker.codec import to_json
@@ -16,6 +15,7 @@ from swarm.model.networks import HOST
 from swarm.model.security_options import format_security_options
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import format_tmpfs_options, is_named_volume
+from swarm.worker.runtime.oom_score import oom_score_of
 from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Identity, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
@@ -76,9 +76,7 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
         "Memory": resources.limits.memory_bytes,
         "MemoryReservation": resources.reservations.memory_bytes,
         "MemorySwap": run.memory_and_swap_bytes,
-        "OomScoreAdj": choose_oom_score(
-            run.container.oom_score_adj, run.resources.reservations.memory_bytes
-        ),
+        "OomScoreAdj": oom_score_of(run),
         "PidsLimit": resources.pids_limit,
         "ExtraHosts": [f"{name}:{address}" for name, address in run.host_entries],
         "NetworkMode": run.predefined_network,

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
-from swarm.host.priority import choose_oom_score
 from swarm.model.host_access import DEFAULT_CAPABILITIES
 from swarm.model.volumes import format_tmpfs_options
 from swarm.worker.runtime.mounts import is_in_dev
 from swarm.worker.runtime.oci import seccomp
 from swarm.worker.runtime.oci.devices import DeviceEdits
 from swarm.worker.runtime.oci.user import ContainerUser
+from swarm.worker.runtime.oom_score import oom_score_of
 from swarm.worker.runtime.port import RuntimeRefused, TaskRun, merge_env
 
 DEFAULT_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -187,9 +187,7 @@ def _process_config(
             }
             for limit in run.container.ulimits
         ],
-        "oomScoreAdj": choose_oom_score(
-            run.container.oom_score_adj, run.resources.reservations.memory_bytes
-        ),
+        "oomScoreAdj": oom_score_of(run),
         "noNewPrivileges": run.container.privileges.no_new_privileges,
         # crun fails on an empty name if the machine has no AppArmor.
         **({"apparmorProfile": apparmor_profile} if apparmor_profile else {}),

@@ -37,6 +37,7 @@ from swarm.worker.runtime.monitored.options import launch_options, run_options
 from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, start_detached
 from swarm.worker.runtime.monitored.task_dir import TaskDir
+from swarm.worker.runtime.oom_score import oom_score_of
 from swarm.worker.runtime.port import (
     Contents,
     Endpoint,
@@ -259,9 +260,7 @@ def _run_record(run: TaskRun) -> dict[str, Any]:
         "rlimits": [
             _parse_rlimit(limit.name, limit.soft, limit.hard) for limit in run.container.ulimits
         ],
-        "oom_score_adj": choose_oom_score(
-            run.container.oom_score_adj, run.resources.reservations.memory_bytes
-        ),
+        "oom_score_adj": oom_score_of(run),
         "ports": [f"{port.target}/{port.protocol}" for port in run.ports],
     }
 
