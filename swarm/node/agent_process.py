@@ -132,8 +132,8 @@ class AgentProcess:
             reason = f"cannot start the agent's process ({error.strerror or error})"
             self._handle_event({"event": "failed", "reason": reason})
             return 1
-        # The new agent reports the deadlines again. A shutdown must not time out before it has.
-        if self._how_to_stop is not Stop.SHUTDOWN:
+        # The new agent reports the deadlines again. `stop` must not time out before it has.
+        if not self._has_tasks_to_stop:
             self._tasks_end_at.clear()
         self._send_command(self._config)
         if self._stopping.is_set():

@@ -162,8 +162,9 @@ began.touch()
 
 
 @pytest.mark.usefixtures("_small_agent")
-async def test_agent_crash_in_a_shutdown_keeps_grace_periods(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("how", [Stop.SHUTDOWN, Stop.LEAVE])
+async def test_agent_crash_in_a_stop_keeps_grace_periods(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: Stop
 ) -> None:
     monkeypatch.setattr(sys.modules[__name__], "_AGENT", _CRASHING_AGENT)
     left_s: list[float] = []
@@ -171,7 +172,7 @@ async def test_agent_crash_in_a_shutdown_keeps_grace_periods(
         {"state_dir": str(tmp_path)}, lambda _: left_s.append(agent._time_left_s())
     )
     agent.start()
-    await agent.stop(Stop.SHUTDOWN)
+    await agent.stop(how)
     assert left_s[1] > agent_process._STOP_TIMEOUT_S
 
 
