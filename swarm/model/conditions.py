@@ -49,6 +49,13 @@ def is_shutting_down(node: api.Node) -> bool:
     return any(each.kind == api.CONDITION_KIND_SHUTDOWN for each in conditions_of(node))
 
 
+def was_shut_down(node: api.Node | None) -> bool:
+    """Return True if the node is down, and its last report announced a shutdown."""
+    if node is None or node.status.state != api.NODE_STATE_DOWN:
+        return False
+    return any(each.kind == api.CONDITION_KIND_SHUTDOWN for each in node.description.conditions)
+
+
 def list_kinds(node: api.Node) -> list[str]:
     """Return the names of the node's conditions, such as "disk"."""
     return [CONDITION_KIND.name_of(condition.kind) for condition in conditions_of(node)]

@@ -21,7 +21,7 @@ from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.policy import default_target, labelled_target, target_name_of
 from swarm.model.autoscaling import describe_autoscaling
-from swarm.model.conditions import conditions_of, describe_condition
+from swarm.model.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
 from swarm.model.health import Criteria, Phase, Replica, ReplicaState, judge_replica, judge_service
@@ -167,7 +167,7 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
     if is_down(node):
         tasks = view.tasks_of_node(node.id)
         stranded = (t for t in tasks if t.slot and is_desired_running(t) and not is_terminal(t))
-        text = "This node went down."
+        text = "This node was shut down." if was_shut_down(node) else "This node went down."
         if names := sorted({task.service_name for task in stranded}):
             text += (
                 f" No other node has taken its tasks of {join_names(names, 20)}. See why with "

@@ -23,7 +23,7 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import has_backup
 from swarm.manager.core.volumes.groups import find_lead_writer, groups_of_stack
-from swarm.model.conditions import conditions_of, describe_condition
+from swarm.model.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import is_desired_running, slot_key
@@ -208,17 +208,26 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         move = "" if any(map(is_down, holders)) else move
         return f"{where}. It can run there when the node is active again{move}."
     # A node that was removed can't come back, and may have been stolen.
-    can_return = any(view.node(i) for name in stuck for i in affinity.node_ids_by_volume[name])
-    advice = "Bring the node back. To start" if can_return else "To start"
-    instead = " instead, switch the machine off and" if can_return else ","
+    absent = [view.node(i) for name in stuck for i in affinity.node_ids_by_volume[name]]
+    if not any(absent):
+        advice = "To start elsewhere {}, run"
+    elif all(map(was_shut_down, absent)):
+        advice = (
+            "The task starts when the machine is back. If it will never return, you can start "
+            "elsewhere {} by running"
+        )
+    else:
+        advice = (
+            "Bring the node back. To start elsewhere {} instead, switch the machine off and run"
+        )
     rows = (records.get_record(view, stuck[0], i) for i in affinity.node_ids_by_volume[stuck[0]])
     if saved := next((row for row in rows if row and has_backup(view, row)), None):
         return (
-            f"{where}. {advice} elsewhere from the last backup{instead} run "
+            f"{where}. {advice.format('from the last backup')} "
             f"`swarmctl volume restore {first}`.{_offer_stack_restore(view, saved)}"
         )
     return (
-        f"{where}. {advice} elsewhere without this data{instead} run "
+        f"{where}. {advice.format('without this data')} "
         f"`swarmctl volume abandon {' '.join(alias_of(view, name) for name in stuck)}`."
     )
 
@@ -365,6 +374,8 @@ def _why_unavailable(node: api.Node) -> str:
         return "is drained"
     if node.spec.availability == api.NODE_AVAILABILITY_PAUSE:
         return "is paused"
+    if was_shut_down(node):
+        return "was shut down"
     assert node.status.state != api.NODE_STATE_READY, "an active node that is ready is available"
     return f"is {api.NodeState.Name(node.status.state).removeprefix('NODE_STATE_').lower()}"
 

@@ -160,6 +160,15 @@ def test_task_that_never_started_isnt_tied_to_its_node(cluster) -> None:
     assert node_of(cluster, "db") != task.node_id
 
 
+def test_task_expects_its_node_back_after_a_shutdown(cluster) -> None:
+    home = start(cluster, "db", with_volume(cluster))
+    cluster.announce_shutdown(home)
+    cluster.obey()
+    assert "abandon" not in cluster.pending("db")
+    lose(cluster, home)
+    assert "was shut down. The task starts when the machine is back." in cluster.pending("db")
+
+
 def test_task_waits_even_if_its_start_was_never_reported(cluster) -> None:
     cluster.create_service("db", with_volume(cluster))
     (task,) = cluster.live("db")
