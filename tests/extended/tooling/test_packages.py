@@ -60,3 +60,17 @@ def test_only_a_running_docker_replaces_the_package(
     bind = f"import socket; socket.socket(socket.AF_UNIX).bind('/run/{socket}.sock')"
     machine.shell(f'mkdir -p /run/podman; python3 -c "{bind}"')
     assert ("docker.io" in machine.shell(PACKAGES)) == installs
+
+
+@pytest.mark.parametrize(("rhel", "python"), [("9", "python3.12"), ("", "python3")])
+def test_dnf_is_asked_for_a_usable_python(machine: Machine, rhel: str, python: str) -> None:
+    machine.shell(f"""
+        rm -f $(which -a apt-get)
+        cp -r {ROOT}/deploy /root
+        ln -sf /bin/false /root/deploy/python
+        echo 'echo {rhel}' >/usr/bin/rpm
+        echo 'echo "$@" >>/root/asked' >/usr/bin/dnf
+        chmod +x /usr/bin/rpm /usr/bin/dnf
+        /root/deploy/packages
+    """)
+    assert python in machine.shell("cat /root/asked").split()
