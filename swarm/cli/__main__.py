@@ -23,6 +23,8 @@ _EXIT_INTERRUPTED = 130
 
 
 def main(argv: Sequence[str] | None = None) -> int:
+    if sys.platform == "win32":
+        sys.exit("On Windows, install and run swarmctl in WSL, which `wsl --install` sets up.")
     gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)
     try:
         from swarm.cli.main import main as swarmctl

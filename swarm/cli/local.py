@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import signal
+import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -38,6 +39,8 @@ class _LocalGroup(DockerGroup):
     """Reports the errors of all `local` commands as CliError."""
 
     def invoke(self, ctx: click.Context) -> object:
+        if sys.platform != "linux":
+            raise CliError("A local cluster needs Linux. Run this command in a virtual machine.")
         try:
             return super().invoke(ctx)
         except LocalError as error:

@@ -36,6 +36,15 @@ def _file_size(fd: int) -> int:
     return os.fstat(fd).st_size
 
 
+# swarmctl imports this module on macOS too, which lacks fdatasync and posix_fallocate.
+def _sync_data(fd: int) -> None:
+    os.fdatasync(fd)
+
+
+def _allocate(fd: int, offset: int, size_bytes: int) -> None:
+    os.posix_fallocate(fd, offset, size_bytes)
+
+
 def _open_reader(path: Path) -> BinaryIO:
     return path.open("rb")
 
@@ -47,9 +56,9 @@ class Disk:
     Tests replace them to inject failures, and the simulator replaces them to drop unsynced data.
     """
 
-    fdatasync: Callable[[int], None] = os.fdatasync
+    fdatasync: Callable[[int], None] = _sync_data
     fsync: Callable[[int], None] = os.fsync
-    allocate: Callable[[int, int, int], None] = os.posix_fallocate
+    allocate: Callable[[int, int, int], None] = _allocate
     pwrite: Callable[[int, bytes, int], int] = os.pwrite
     open: Callable[[Path, int, int], int] = os.open
     close: Callable[[int], None] = os.close

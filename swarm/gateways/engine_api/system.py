@@ -80,7 +80,7 @@ def _get_version(request: Request) -> Json:
         "MinAPIVersion": MIN_API_VERSION,
         "GitCommit": "",
         "GoVersion": "",
-        "Os": platform.system().lower(),
+        "Os": "linux",  # This is the nodes' system, even if the gateway runs on a Mac.
         "Arch": go_architecture(platform.machine()),
         "KernelVersion": platform.release(),
         "BuildTime": "",

@@ -8,6 +8,7 @@ import resource
 import select
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 
 ACCEPTS_PER_TURN = 64
 BACKLOG = 1024
@@ -27,7 +28,8 @@ def allow_many_connections() -> None:
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _OPEN_FILES)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
+    with suppress(ValueError):  # macOS may refuse a value that is below the hard limit.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
 
 
 def enlarge_receive_buffer(sock: socket.socket) -> None:
