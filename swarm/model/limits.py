@@ -70,8 +70,12 @@ FULL_TARGET_BYTES_MAX = 1 << 20
 # Anybody can connect to the join port. Each connection carries one call at a time.
 JOIN_CONNECTIONS_MAX = 256
 JOIN_MESSAGE_BYTES_MAX = 64 << 10
-# A joining node gives up on its call after 15 seconds.
+# A joining node gives up on its call before the manager closes the connection.
+JOIN_CALL_S = 15.0
 JOIN_CONNECTION_S = 20.0
+# A joining manager has four ports, and asks for probes to two addresses.
+JOIN_PROBES_MAX = 8
+JOIN_PROBES_S = 8.0  # TCP tries to connect at least four times in this time.
 # The other gRPC ports disconnect clients that don't show a certificate within this time. Our own
 # nodes give up on a connection much sooner.
 HANDSHAKE_S = 10.0

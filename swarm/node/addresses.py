@@ -42,18 +42,20 @@ class Addresses:
         return join_host_port(self.advertise_host, self.node_port)
 
     def own_node_address(self) -> str:
-        """Return the address at which this machine can reach its own manager.
+        """Return the address at which this machine can reach its own manager."""
+        return join_host_port(self.own_host(), self.node_port)
+
+    def own_host(self) -> str:
+        """Return the IP address at which this machine can reach its own ports.
 
         The advertised address may not work locally, because it may be outdated or belong to a NAT
         gateway.
         """
         if not is_unspecified(self.listen_host):
-            host = self.listen_host
-        elif is_local_address(self.advertise_host):
-            host = self.advertise_host
-        else:
-            host = "::1" if ":" in self.listen_host else LOOPBACK
-        return join_host_port(host, self.node_port)
+            return self.listen_host
+        if is_local_address(self.advertise_host):
+            return self.advertise_host
+        return "::1" if ":" in self.listen_host else LOOPBACK
 
 
 def resolve_addresses(listen: str, advertise: str) -> Addresses:

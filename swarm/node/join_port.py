@@ -19,6 +19,7 @@ from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import Relay
 from swarm.host.sockets.unix_path import short_path
 from swarm.manager.api.interceptor import Context, Interceptor
+from swarm.manager.api.join import name_relay_socket
 from swarm.model import limits
 from swarm.node.addresses import Addresses
 from swarm.node.listeners import create_server, listen_on, start_server
@@ -70,6 +71,7 @@ async def _relay_client(client: socket.socket, path: Path) -> None:
     with suppress(OSError), socket.socket(socket.AF_UNIX) as to_grpc:
         try:
             to_grpc.setblocking(False)
+            to_grpc.bind(name_relay_socket(client.getpeername()[0]))
             to_grpc.connect(str(path))
             async with asyncio.timeout(limits.JOIN_CONNECTION_S):
                 await relay.join(client, to_grpc)

@@ -20,11 +20,13 @@ from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
+from swarm.model.limits import JOIN_CALL_S
 from swarm.model.messages import copy_with
 from swarm.model.networks import JOIN_PORT, join_address_of, join_host_port, node_port_of
 from swarm.node.addresses import Addresses, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
+from swarm.node.reachability import Candidate, check_reachability
 from swarm.security import certificates
 from swarm.security.certificates import Role
 from swarm.security.clocks import clock_lead, clock_problem, lead_over_issuer, lead_text
@@ -41,7 +43,6 @@ from swarm.security.tokens import check_root, parse_token
 log = logging.getLogger(__name__)
 
 _CONNECT_TIMEOUT_S = 5.0
-_CALL_TIMEOUT_S = 15.0
 # Keep this timeout short, so that we quickly move on to the next manager if one hangs.
 _TRY_TIMEOUT_S = 5.0
 # If the managers are busy, retry the join after each of these delays (30 seconds in total).
@@ -66,17 +67,21 @@ class _CutOffError(JoinError):
 
 
 async def join_cluster(
-    remotes: Sequence[str], request: api.JoinClusterRequest, keys: certificates.Request
+    remotes: Sequence[str],
+    request: api.JoinClusterRequest,
+    keys: certificates.Request,
+    candidate: Candidate | None = None,
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     """Join through the first reachable manager, and return the node's new certificate.
 
     Retry with backoff while the managers are busy. Raise JoinError if one refuses or none is
-    reachable, and SecurityError if the token doesn't match the cluster.
+    reachable, and SecurityError if the token doesn't match the cluster. The addresses of
+    `candidate` are tested first.
     """
     pauses_s, cut_off_count = iter(_BUSY_BACKOFF_S), 0
     while True:
         try:
-            return await _join_any(remotes, request, keys)
+            return await _join_any(remotes, request, keys, candidate)
         except (_ManagerBusyError, _CutOffError) as error:
             pause_s = next(pauses_s, None)
             cut_off_count += isinstance(error, _CutOffError)
@@ -87,7 +92,10 @@ async def join_cluster(
 
 
 async def _join_any(
-    remotes: Sequence[str], request: api.JoinClusterRequest, keys: certificates.Request
+    remotes: Sequence[str],
+    request: api.JoinClusterRequest,
+    keys: certificates.Request,
+    candidate: Candidate | None,
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     parse_token(request.token)
     unreachable: list[str] = []
@@ -96,7 +104,7 @@ async def _join_any(
         host, port = split_host_port(remote, JOIN_PORT)
         target = join_host_port(host, port)
         try:
-            return await _join_at(host, port, request, keys)
+            return await _join_at(host, port, request, keys, candidate)
         except Unreachable as error:
             unreachable.append(str(error))
             is_cut_off |= isinstance(error.__cause__, SSLEOFError | ConnectionResetError)
@@ -140,7 +148,11 @@ def explain_failure(target: str, error: grpc.aio.AioRpcError) -> str:
 
 
 async def _join_at(
-    host: str, port: int, request: api.JoinClusterRequest, keys: certificates.Request
+    host: str,
+    port: int,
+    request: api.JoinClusterRequest,
+    keys: certificates.Request,
+    candidate: Candidate | None,
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     token = parse_token(request.token)
     target = join_host_port(host, port)
@@ -164,7 +176,7 @@ async def _join_at(
         request = copy_with(request, cannot_manage=request.cannot_manage or reason)
     async with unverified_channel(target, presented, CHANNEL_OPTIONS) as channel:
         answer = await JoinStub(channel).GetRootCertificate(
-            api.RootCertificateRequest(), timeout=_CALL_TIMEOUT_S
+            api.RootCertificateRequest(), timeout=JOIN_CALL_S
         )
     root = answer.certificate_pem
     check_root(root, token)
@@ -173,8 +185,10 @@ async def _join_at(
     except SecurityError as error:
         # The root may be so new that this manager hasn't renewed its own certificate yet.
         raise _CutOffError(str(error)) from None
+    if candidate is not None:
+        await check_reachability(candidate, target, root, request.token)
     async with join_channel(target, root, CHANNEL_OPTIONS) as channel:
-        response = await JoinStub(channel).JoinCluster(request, timeout=_CALL_TIMEOUT_S)
+        response = await JoinStub(channel).JoinCluster(request, timeout=JOIN_CALL_S)
     return bundle_of(keys, response), response
 
 

@@ -39,7 +39,7 @@ from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster
 from swarm.manager.rehearsals import Rehearsals
 from swarm.manager.storage.raft_disk import RaftDisk
-from swarm.model.networks import join_address_of
+from swarm.model.networks import join_address_of, join_host_port, partition_host_port
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
 from swarm.node.join_port import serve_join_port
@@ -85,6 +85,7 @@ class ManagerServer:
         is_agent_starting: Callable[[], bool] = lambda: False,
     ) -> None:
         self._addresses = addresses
+        self._hostname = config.hostname
         self._daemon = daemon
         self._bundle = bundle
         opened = RaftDisk.open(folder.raft, folder.lock)
@@ -178,7 +179,13 @@ class ManagerServer:
     async def _start_listeners(self) -> None:
         check_peer = check_certificates(self._cluster_id, self._admission.check_call)
         interceptor = Interceptor(self.control.with_token_check(check_peer), self._begin_call)
-        join_api = JoinApi(self.manager, self.forwarding, self._open_join_channel)
+        join_api = JoinApi(
+            self.manager,
+            self.forwarding,
+            self._open_join_channel,
+            self._hostname,
+            lambda: self._addresses.node_address,
+        )
         server = await serve_node_port(
             self._addresses,
             node_server_credentials(self._bundle),
@@ -227,6 +234,7 @@ class ManagerServer:
 
         Raise Unavailable if the commit fails.
         """
+        self._addresses = own
         self.manager.set_address(own.node_address)
         if not self.manager.core.is_leader_ready:
             return
@@ -281,6 +289,9 @@ class ManagerServer:
         return manager_channel(address, self._bundle(), CHANNEL_OPTIONS)
 
     def _open_node_channel(self, address: str, node_id: str) -> grpc.aio.Channel:
+        host, port = partition_host_port(address)
+        if host == self._addresses.advertise_host and node_id == self._bundle().identity.node_id:
+            address = join_host_port(self._addresses.own_host(), port)
         return node_channel(address, node_id, self._bundle(), CHANNEL_OPTIONS)
 
     def _open_join_channel(self, address: str) -> grpc.aio.Channel:

@@ -6,6 +6,7 @@ point.
 
 import asyncio
 import logging
+import os
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -31,6 +32,7 @@ from swarm.node.joining import addresses_of, join_cluster, renew_certificate
 from swarm.node.listeners import check_listen_host, check_ports_free
 from swarm.node.manager_lifecycle import ManagerLifecycle, ManagerState
 from swarm.node.manager_server import ManagerServer
+from swarm.node.reachability import Candidate
 from swarm.node.restoring import Source
 from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import Request, create_request, is_valid, renewal_time
@@ -192,7 +194,8 @@ class Node:
                 raise errors.NodeError("Give the address of a manager, as HOST[:PORT].")
             addresses, advertise = await asyncio.to_thread(self._addresses_to_join_with, request)
             await asyncio.to_thread(check_listen_host, addresses)
-            await asyncio.to_thread(identity.resolve_data_path, request.data_path_address)
+            path = await asyncio.to_thread(identity.resolve_data_path, request.data_path_address)
+            may_have_router = os.geteuid() == 0 and identity.config.runtime != "process"
             keys = self._keys_to_join_with()
             bundle, answer = await join_cluster(
                 request.remote_addresses,
@@ -205,6 +208,7 @@ class Node:
                     cannot_manage=await asyncio.to_thread(_port_conflict, addresses),
                 ),
                 keys,
+                Candidate(addresses, (path or addresses.advertise_host) if may_have_router else ""),
             )
             state = StoredState(
                 cluster_id=answer.cluster_id,
@@ -434,6 +438,7 @@ class Node:
             "docker_sockets": {key: str(path) for key, path in config.docker_socket_paths.items()},
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
+            "own_host": addresses.own_host(),
             "node_port": addresses.node_port,
             "agent_port": agent_port(addresses.join_port),
             "data_path_host": self.identity.resolve_data_path(state.data_path_addr),

@@ -117,6 +117,7 @@ class Config:
     # The IP address for overlay traffic. If it is empty, `advertise_host` is used.
     data_path_host: str = ""
     # The port on which swarmd serves other nodes while it is a manager.
+    own_host: str = "127.0.0.1"  # The node reaches its own ports at this address.
     node_port: int = 2378
     # The port of the agent's own server. With 0, the kernel chooses.
     agent_port: int = 0
@@ -389,6 +390,7 @@ class Process:
             bundle=lambda: self._bundle,
             images=images,
             deliver=self._deliver_event,
+            own_host=self._config.own_host,
         )
         return Steps(dependencies)
 

@@ -138,6 +138,131 @@ class JoinClusterResponse(_message.Message):
 Global___JoinClusterResponse: _TypeAlias = JoinClusterResponse  # noqa: Y015
 
 @_typing.final
+class PrepareJoinRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOKEN_FIELD_NUMBER: _builtins.int
+    token: _builtins.str
+    def __init__(
+        self,
+        *,
+        token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrepareJoinRequest: _TypeAlias = PrepareJoinRequest  # noqa: Y015
+
+@_typing.final
+class PrepareJoinResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROLE_FIELD_NUMBER: _builtins.int
+    CALLER_HOST_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    ADVERTISE_HOST_FIELD_NUMBER: _builtins.int
+    NODE_PORT_FIELD_NUMBER: _builtins.int
+    DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
+    role: _node_pb2.NodeRole.ValueType
+    """The role that the token gives."""
+    caller_host: _builtins.str
+    """The IP address from which the call came."""
+    hostname: _builtins.str
+    """The remaining fields describe the manager that answers."""
+    advertise_host: _builtins.str
+    node_port: _builtins.int
+    data_path_port: _builtins.int
+    """The UDP port for overlay traffic."""
+    def __init__(
+        self,
+        *,
+        role: _node_pb2.NodeRole.ValueType = ...,
+        caller_host: _builtins.str = ...,
+        hostname: _builtins.str = ...,
+        advertise_host: _builtins.str = ...,
+        node_port: _builtins.int = ...,
+        data_path_port: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_host", b"advertise_host", "caller_host", b"caller_host", "data_path_port", b"data_path_port", "hostname", b"hostname", "node_port", b"node_port", "role", b"role"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrepareJoinResponse: _TypeAlias = PrepareJoinResponse  # noqa: Y015
+
+@_typing.final
+class JoinProbe(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOST_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    IS_UDP_FIELD_NUMBER: _builtins.int
+    NONCE_FIELD_NUMBER: _builtins.int
+    host: _builtins.str
+    """An IP address."""
+    port: _builtins.int
+    is_udp: _builtins.bool
+    nonce: _builtins.bytes
+    """The manager sends the SHA-256 digest of these bytes, in hexadecimal."""
+    def __init__(
+        self,
+        *,
+        host: _builtins.str = ...,
+        port: _builtins.int = ...,
+        is_udp: _builtins.bool = ...,
+        nonce: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "is_udp", b"is_udp", "nonce", b"nonce", "port", b"port"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___JoinProbe: _TypeAlias = JoinProbe  # noqa: Y015
+
+@_typing.final
+class SendProbesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOKEN_FIELD_NUMBER: _builtins.int
+    PROBES_FIELD_NUMBER: _builtins.int
+    token: _builtins.str
+    @_builtins.property
+    def probes(self) -> _containers.RepeatedCompositeFieldContainer[Global___JoinProbe]: ...
+    def __init__(
+        self,
+        *,
+        token: _builtins.str = ...,
+        probes: _abc.Iterable[Global___JoinProbe] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["probes", b"probes", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SendProbesRequest: _TypeAlias = SendProbesRequest  # noqa: Y015
+
+@_typing.final
+class SendProbesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SendProbesResponse: _TypeAlias = SendProbesResponse  # noqa: Y015
+
+@_typing.final
 class RenewCertificateRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

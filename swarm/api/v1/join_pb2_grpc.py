@@ -39,6 +39,16 @@ class JoinStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_join__pb2.RootCertificateRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.RootCertificateResponse.FromString,
                 _registered_method=True)
+        self.PrepareJoin = channel.unary_unary(
+                '/swarm.api.v1.Join/PrepareJoin',
+                request_serializer=swarm_dot_api_dot_v1_dot_join__pb2.PrepareJoinRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.PrepareJoinResponse.FromString,
+                _registered_method=True)
+        self.SendProbes = channel.unary_unary(
+                '/swarm.api.v1.Join/SendProbes',
+                request_serializer=swarm_dot_api_dot_v1_dot_join__pb2.SendProbesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.SendProbesResponse.FromString,
+                _registered_method=True)
         self.JoinCluster = channel.unary_unary(
                 '/swarm.api.v1.Join/JoinCluster',
                 request_serializer=swarm_dot_api_dot_v1_dot_join__pb2.JoinClusterRequest.SerializeToString,
@@ -55,6 +65,20 @@ class JoinServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetRootCertificate(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PrepareJoin(self, request, context):
+        """These two calls test the addresses before a join, and change nothing. The caller cancels
+        SendProbes when its probes have arrived.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SendProbes(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -80,6 +104,16 @@ def add_JoinServicer_to_server(servicer, server):
                     servicer.GetRootCertificate,
                     request_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.RootCertificateRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_join__pb2.RootCertificateResponse.SerializeToString,
+            ),
+            'PrepareJoin': grpc.unary_unary_rpc_method_handler(
+                    servicer.PrepareJoin,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.PrepareJoinRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_join__pb2.PrepareJoinResponse.SerializeToString,
+            ),
+            'SendProbes': grpc.unary_unary_rpc_method_handler(
+                    servicer.SendProbes,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_join__pb2.SendProbesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_join__pb2.SendProbesResponse.SerializeToString,
             ),
             'JoinCluster': grpc.unary_unary_rpc_method_handler(
                     servicer.JoinCluster,
@@ -119,6 +153,60 @@ class Join:
             '/swarm.api.v1.Join/GetRootCertificate',
             swarm_dot_api_dot_v1_dot_join__pb2.RootCertificateRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_join__pb2.RootCertificateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PrepareJoin(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Join/PrepareJoin',
+            swarm_dot_api_dot_v1_dot_join__pb2.PrepareJoinRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_join__pb2.PrepareJoinResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SendProbes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Join/SendProbes',
+            swarm_dot_api_dot_v1_dot_join__pb2.SendProbesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_join__pb2.SendProbesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -34,6 +34,11 @@ class JoinStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> JoinAsyncStub: ...
     GetRootCertificate: _grpc.UnaryUnaryMultiCallable[_join_pb2.RootCertificateRequest, _join_pb2.RootCertificateResponse]
+    PrepareJoin: _grpc.UnaryUnaryMultiCallable[_join_pb2.PrepareJoinRequest, _join_pb2.PrepareJoinResponse]
+    """These two calls test the addresses before a join, and change nothing. The caller cancels
+    SendProbes when its probes have arrived.
+    """
+    SendProbes: _grpc.UnaryUnaryMultiCallable[_join_pb2.SendProbesRequest, _join_pb2.SendProbesResponse]
     JoinCluster: _grpc.UnaryUnaryMultiCallable[_join_pb2.JoinClusterRequest, _join_pb2.JoinClusterResponse]
     RenewCertificate: _grpc.UnaryUnaryMultiCallable[_join_pb2.RenewCertificateRequest, _join_pb2.RenewCertificateResponse]
     """Serves a node whose certificate has expired. The key of the request identifies the node."""
@@ -42,6 +47,11 @@ class JoinStub:
 class JoinAsyncStub(JoinStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetRootCertificate: _aio.UnaryUnaryMultiCallable[_join_pb2.RootCertificateRequest, _join_pb2.RootCertificateResponse]  # type: ignore[assignment]
+    PrepareJoin: _aio.UnaryUnaryMultiCallable[_join_pb2.PrepareJoinRequest, _join_pb2.PrepareJoinResponse]  # type: ignore[assignment]
+    """These two calls test the addresses before a join, and change nothing. The caller cancels
+    SendProbes when its probes have arrived.
+    """
+    SendProbes: _aio.UnaryUnaryMultiCallable[_join_pb2.SendProbesRequest, _join_pb2.SendProbesResponse]  # type: ignore[assignment]
     JoinCluster: _aio.UnaryUnaryMultiCallable[_join_pb2.JoinClusterRequest, _join_pb2.JoinClusterResponse]  # type: ignore[assignment]
     RenewCertificate: _aio.UnaryUnaryMultiCallable[_join_pb2.RenewCertificateRequest, _join_pb2.RenewCertificateResponse]  # type: ignore[assignment]
     """Serves a node whose certificate has expired. The key of the request identifies the node."""
@@ -53,6 +63,23 @@ class JoinServicer(metaclass=_abc_1.ABCMeta):
         request: _join_pb2.RootCertificateRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_join_pb2.RootCertificateResponse, _abc.Awaitable[_join_pb2.RootCertificateResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def PrepareJoin(
+        self,
+        request: _join_pb2.PrepareJoinRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_join_pb2.PrepareJoinResponse, _abc.Awaitable[_join_pb2.PrepareJoinResponse]]:
+        """These two calls test the addresses before a join, and change nothing. The caller cancels
+        SendProbes when its probes have arrived.
+        """
+
+    @_abc_1.abstractmethod
+    def SendProbes(
+        self,
+        request: _join_pb2.SendProbesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_join_pb2.SendProbesResponse, _abc.Awaitable[_join_pb2.SendProbesResponse]]: ...
 
     @_abc_1.abstractmethod
     def JoinCluster(

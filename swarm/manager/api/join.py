@@ -5,6 +5,7 @@ token or a node's key, it reveals only the root certificate.
 """
 
 import asyncio
+import secrets
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -18,14 +19,17 @@ from swarm.api.v1.join_pb2_grpc import CertificatesServicer, JoinServicer, JoinS
 from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
+from swarm.manager.core.data_paths import data_path_port
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View, precondition
 from swarm.manager.core.validate import node
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
+from swarm.manager.probes import send_probes
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
+from swarm.model.networks import partition_host_port
 from swarm.model.rate_limit import TokenBucket
 from swarm.model.rejections import NODE_REMOVED
 from swarm.model.roots import cross_certificates, trusted_roots
@@ -46,7 +50,11 @@ class JoinApi(ControlRequests, JoinServicer):
     """The Join service. It forwards requests to the leader through `open_join_channel`."""
 
     open_join_channel: OpenChannel
+    hostname: str
+    # This returns the manager's advertised address. The store learns a new one only later.
+    node_address: Callable[[], str]
     _joins: TokenBucket = field(init=False, default_factory=lambda: TokenBucket(JOIN_REQUESTS))
+    _probes: TokenBucket = field(init=False, default_factory=lambda: TokenBucket(JOIN_REQUESTS))
     _calls: TokenBucket = field(init=False, default_factory=lambda: TokenBucket(JOIN_PORT_CALLS))
     _queue: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)
 
@@ -57,6 +65,31 @@ class JoinApi(ControlRequests, JoinServicer):
         return api.RootCertificateResponse(
             certificate_pem=self.require_cluster().root_certificate_pem
         )
+
+    async def PrepareJoin(  # type: ignore[override]
+        self, request: api.PrepareJoinRequest, context: Context
+    ) -> api.PrepareJoinResponse:
+        await self._wait_for_turn()
+        await self._check_token(request.token)
+        host, port = partition_host_port(self.node_address())
+        return api.PrepareJoinResponse(
+            role=_role_of_token(request.token, self.require_cluster()),
+            caller_host=_host_of_caller(context),
+            hostname=self.hostname,
+            advertise_host=host,
+            node_port=int(port),
+            data_path_port=data_path_port(self.store),
+        )
+
+    async def SendProbes(  # type: ignore[override]
+        self, request: api.SendProbesRequest, context: Context
+    ) -> api.SendProbesResponse:
+        await self._wait_for_turn()
+        await self._check_token(request.token)
+        if not self._probes.try_acquire(time.monotonic()):
+            raise Unavailable(TOO_MANY)
+        await send_probes(request.probes)
+        return api.SendProbesResponse()
 
     async def JoinCluster(  # type: ignore[override]
         self, request: api.JoinClusterRequest, context: Context
@@ -208,6 +241,15 @@ def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCert
             r.certificate_pem for r in cluster.former_roots if not r.is_trusted
         ),
     )
+
+
+def name_relay_socket(caller_host: str) -> str:
+    """Return an abstract unix address that passes a caller's IP address through the relay."""
+    return f"\0{secrets.token_hex(8)}-{caller_host.removeprefix('::ffff:').encode().hex()}"
+
+
+def _host_of_caller(context: Context) -> str:
+    return bytes.fromhex(context.peer().rpartition("-")[2]).decode()
 
 
 def _role_mismatch(node: api.Node) -> InvalidRequest:

@@ -17,6 +17,8 @@ from swarm.host.background import Background
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.limits import ERROR_LENGTH_MAX
+from swarm.model.messages import copy_with
+from swarm.model.networks import join_host_port, partition_host_port
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages
@@ -46,6 +48,8 @@ class StepDependencies:
     bundle: Callable[[], NodeBundle]
     images: NodeImages
     deliver: Callable[[events.Event], None]
+    # The agent reaches its own server at this IP address. Behind NAT, the advertised one may fail.
+    own_host: str = "127.0.0.1"
 
 
 class Steps:
@@ -237,6 +241,10 @@ class Steps:
             return
         pipe = api.RepositoryPipe(target_name=repository.target_name, repository=repository.name)
         requests = {"sftp": api.PipeRequest(repository=pipe)}
+        peer = repository.node
+        if peer.node_id == node_id:
+            _, port = partition_host_port(peer.address)
+            peer = copy_with(peer, address=join_host_port(self._node.own_host, port))
         with self.folders.use_socket_folder() as sockets:
-            async with open_pipes(self._node.bundle(), repository.node, sockets, requests) as pipes:
+            async with open_pipes(self._node.bundle(), peer, sockets, requests) as pipes:
                 yield Restic(repository, pipes, node_id, cache)
