@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.client.endpoints import SshAddress
+from swarm.client.errors import SwarmError
 from swarm.client.machines import software
 from swarm.client.machines.survey import Port, Survey, parse_survey
 from swarm.client.ssh import ScriptError, get_connection
