@@ -116,8 +116,9 @@ class Config:
     advertise_host: str
     # The IP address for overlay traffic. If it is empty, `advertise_host` is used.
     data_path_host: str = ""
+    # The node reaches its own ports at this address.
+    own_host: str = "127.0.0.1"
     # The port on which swarmd serves other nodes while it is a manager.
-    own_host: str = "127.0.0.1"  # The node reaches its own ports at this address.
     node_port: int = 2378
     # The port of the agent's own server. With 0, the kernel chooses.
     agent_port: int = 0
