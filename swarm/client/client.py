@@ -17,7 +17,8 @@ from swarm import api
 from swarm.client.connection import Connection, retry_on_conflict
 from swarm.client.contexts import DEFAULT, choose_name, find_managers, save_token
 from swarm.client.endpoints import Endpoint, parse_endpoints
-from swarm.client.errors import SwarmError
+from swarm.client.errors import SwarmError, UnsupportedError
+from swarm.client.features import check_data_kept, check_features
 from swarm.model.acting import claimed_name
 from swarm.model.limits import HANG_TIMEOUT_S, REPOSITORY_WORK_S_MAX
 
@@ -110,6 +111,9 @@ class Client(Connection):
         client._on_token_update = adopt_token
         return client
 
+    def _check_request(self, request: object) -> None:
+        check_features(self, request)
+
 
 class _Calls:
     def __init__(self, connection: Connection) -> None:
@@ -177,11 +181,17 @@ class Services(Collection[api.ServiceView]):
         """Start a run of a scheduled job, without waiting. `replace` stops one that still works."""
         return self._call("RunService", reference=reference, replace=replace).service
 
-    def remove(self, reference: str, *, check_index: int | None = None) -> Sequence[str]:
+    def remove(
+        self, reference: str, *, check_index: int | None = None, keeps_data: bool = True
+    ) -> Sequence[str]:
         """Remove a service, unless its spec changed after the store version `check_index`.
 
-        Return the warnings about the data that it leaves.
+        Return the warnings about the data that it leaves. Without `keeps_data`, nodes of an older
+        version may delete its anonymous volumes.
         """
+        if keeps_data:
+            request = api.RemoveServiceRequest(reference=reference)
+            check_data_kept(self._connection, api.PlannedChange(remove_service=request))
         return self._call("RemoveService", reference=reference, check_index=check_index).warnings
 
     def promote(self, reference: str) -> None:
@@ -370,6 +380,8 @@ class Containers(_Calls):
 
 class Stacks(_Calls):
     def deploy(self, request: api.DeployStackRequest) -> api.DeployStackResponse:
+        if request.prune:
+            check_data_kept(self._connection, api.PlannedChange(deploy_stack=request))
         return self._connection.call(lambda s: s.control.DeployStack, request)
 
     def history(self, name: str) -> Sequence[api.ReleaseView]:
@@ -379,6 +391,7 @@ class Stacks(_Calls):
 
     def rollback(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
         """Return a stack to an earlier release, without waiting for its tasks."""
+        check_data_kept(self._connection, api.PlannedChange(rollback_stack=request))
         return self._connection.call(lambda s: s.control.RollbackStack, request)
 
     def promote(self, name: str) -> api.EndCanariesResponse:
@@ -389,10 +402,13 @@ class Stacks(_Calls):
     def abort(self, name: str) -> api.EndCanariesResponse:
         """Undo a release that has canaries, without waiting for its tasks."""
         request = api.EndCanariesRequest(stack=name)
-        return self._connection.call(lambda s: s.control.EndCanaries, request)
+        return Cluster(self._connection).end_canaries(request)
 
-    def remove(self, name: str) -> api.RemoveStackResponse:
+    def remove(self, name: str, *, keeps_data: bool = True) -> api.RemoveStackResponse:
+        """Remove a stack. See `Services.remove` for `keeps_data`."""
         request = api.RemoveStackRequest(name=name)
+        if keeps_data:
+            check_data_kept(self._connection, request)
         return self._connection.call(lambda s: s.control.RemoveStack, request)
 
 
@@ -534,7 +550,9 @@ class BackupTargets(_Calls):
     def list_coverage(self) -> Sequence[api.Coverage]:
         """Return whether each volume, each folder and the cluster's state has a recent backup."""
         request = api.ListCoverageRequest()
-        return self._connection.call(lambda s: s.control.ListCoverage, request).coverage
+        with suppress(UnsupportedError):  # A manager of 0.2.0 judges no backups.
+            return self._connection.call(lambda s: s.control.ListCoverage, request).coverage
+        return ()
 
 
 class Transfers(_Calls):
@@ -599,6 +617,8 @@ class Cluster(_Calls):
 
     def end_canaries(self, request: api.EndCanariesRequest) -> api.EndCanariesResponse:
         """Promote or abort like the methods of `services` and `stacks`, with all options."""
+        if request.stack and not request.promote:
+            check_data_kept(self._connection, api.PlannedChange(end_canaries=request))
         return self._connection.call(lambda s: s.control.EndCanaries, request)
 
     def explain(self, request: api.ExplainRequest) -> api.ExplainResponse:

@@ -29,6 +29,7 @@ from swarm.client.errors import (
     RefusedError,
     SwarmError,
     UnavailableError,
+    UnsupportedError,
     UnusableEndpointError,
     WorkerNodeError,
 )
@@ -174,6 +175,7 @@ class Connection:
         Write requests get a request ID if they have none. `work_s` is added to each attempt, for a
         call that keeps a manager busy. Raise SwarmError if the call is rejected or times out.
         """
+        self._check_request(request)
         changes = hasattr(request, "request_id")
         sent: Any = request
         if changes and not sent.request_id:
@@ -186,6 +188,9 @@ class Connection:
 
         deadline_s = deadline_s or self._deadline_s
         return self._call_with_retries(attempt, deadline_s, changes=changes, work_s=work_s)
+
+    def _check_request(self, request: object) -> None:
+        """Raise SwarmError if a request must not be sent. Subclasses override this."""
 
     def exchange(
         self,
@@ -455,9 +460,9 @@ def from_rpc_error(error: CallError) -> SwarmError:
         case StatusCode.UNAVAILABLE:
             return UnavailableError(f"Error response from daemon: {details or error.code.name}")
         case StatusCode.UNIMPLEMENTED:
-            return SwarmError(
+            return UnsupportedError(
                 "swarmd doesn't support this request. If you used -H with port 2377, try port "
-                "2378. Otherwise swarmd may need an upgrade."
+                "2378. Otherwise swarmd may need `swarmctl cluster upgrade`."
             )
         case StatusCode.RESOURCE_EXHAUSTED if _TOO_LARGE in details:
             return SwarmError(

@@ -44,6 +44,10 @@ class UnavailableError(SwarmError):
     """The manager stopped, or the connection to it broke during a call."""
 
 
+class UnsupportedError(SwarmError):
+    """swarmd doesn't know the method, probably because it has an older version."""
+
+
 class InUseError(SwarmError):
     """An object can't be removed, because a service, a container or another tag still uses it."""
 

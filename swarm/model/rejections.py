@@ -28,3 +28,7 @@ NODE_REMOVED = (
 )
 # A manager says this to a node that calls it as a manager. The node's clients then try another one.
 NO_LONGER_A_MANAGER = "This node is no longer a manager. Use another manager."
+NODE_TOO_OLD = (
+    "This node's swarmd is older than the cluster, and could damage its data. Install the version "
+    "that the managers run."
+)

@@ -24,6 +24,7 @@ from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.validate import cluster
 from swarm.manager.core.validate.node import new_node
 from swarm.manager.storage.raft_disk import Opened, RaftDisk
+from swarm.model.features import FEATURE_LEVEL
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
@@ -260,7 +261,10 @@ def describe_node(config: NodeConfig) -> api.NodeDescription:
             config.cpus, config.memory_bytes, parse_generic_resources(config.node_generic_resource)
         ),
         engine=api.EngineDescription(
-            engine_version=VERSION, labels=config.labels, allowed=config.allow
+            engine_version=VERSION,
+            feature_level=FEATURE_LEVEL,
+            labels=config.labels,
+            allowed=config.allow,
         ),
         routes=sorted(read_routes()),
     )

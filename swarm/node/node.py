@@ -21,6 +21,7 @@ from swarm.host.trees import remove_tree
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
+from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.networks import agent_port
 from swarm.node import bootstrap, errors
@@ -432,6 +433,7 @@ class Node:
             "managers": self._managers_for_agent(),
             "hostname": config.hostname,
             "version": VERSION,
+            "feature_level": FEATURE_LEVEL,
             "runtime": config.runtime,
             "localhost_lock": config.localhost_lock,
             "serves_metrics": bool(config.metrics_addr),

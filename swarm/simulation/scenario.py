@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from swarm.manager.core.reconciler import Budget
+from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
 from swarm.model.scale import Scale
 
@@ -165,6 +166,8 @@ class Scenario:
     turn_s: float = 0.0
     # The time it takes to send one chunk of a snapshot.
     snapshot_piece_s: float = 0.002
+    # The cluster and its machines begin at this level. They all run today's code.
+    feature_level: int = FEATURE_LEVEL
     budget: Budget = field(default_factory=Budget)
     scale: Scale = field(default_factory=Scale)
 

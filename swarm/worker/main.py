@@ -137,8 +137,9 @@ class Config:
     localhost_lock: str = ""
     serves_metrics: bool = False
     log_level: str = "info"
-    # This is swarmd's version. An agent that restarts during an upgrade may already be newer.
+    # These two are swarmd's. An agent that restarts during an upgrade may already be newer.
     version: str = ""
+    feature_level: int = 0
 
     @property
     def is_local(self) -> bool:
@@ -503,6 +504,7 @@ def describe(config: Config, choice: Choice) -> api.NodeDescription:
         ),
         engine=api.EngineDescription(
             engine_version=config.version,
+            feature_level=config.feature_level,
             labels=config.labels,
             allowed=config.allowed,
             runtime=choice.runtime.name,

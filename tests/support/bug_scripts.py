@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.core.validate import networks, service
 from swarm.manager.core.validate.transfers import new_move
 from swarm.model.containers import new_container_spec
+from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.model.networks import NONE
 from swarm.model.scale import Scale
@@ -21,6 +22,7 @@ from swarm.simulation.faults.agents import AgentFaults
 from swarm.simulation.faults.new_cluster import force_new_cluster
 from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.convergence import why_not_converged
+from swarm.simulation.invariants.features import ALL_UPGRADED
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
 from swarm.simulation.scenario import Scenario
@@ -331,6 +333,30 @@ def roll_back_to_host_access(cluster: CheckedCluster, user: Client) -> Steps:
     )
 
 
+def upgrade_while_worker_is_down(cluster: CheckedCluster, _user: Client) -> Steps:
+    """Upgrade one worker long after the other nodes, and then give it the old version again."""
+
+    def install(machine: Machine, level: int) -> None:
+        machine.agent.crash()
+        machine.description = deepcopy(machine.description)
+        machine.description.engine.feature_level = level
+        machine.start_agent()
+
+    late = first_worker(cluster)
+    late.agent.crash()
+    for machine in cluster.machines.values():
+        if machine is not late:
+            install(machine, FEATURE_LEVEL)
+    yield 8.0
+    install(late, FEATURE_LEVEL)
+    yield 3.0
+    assert {host.store.cluster().feature_level for host in cluster.managers()} == {FEATURE_LEVEL}
+    assert late.agent.connected
+    install(late, FEATURE_LEVEL_MIN)
+    yield 3.0
+    assert not late.agent.connected
+
+
 # Maps each planted bug to its script and the invariant that it must violate.
 GATE_SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
@@ -340,6 +366,7 @@ GATE_SCRIPTS: dict[str, tuple[Script, str]] = {
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
     "shared-port-mixed": (publish_port_on_two_addresses, CONVERGES),
     "failed-step-ignored": (move_while_copies_fail, MOVED),
+    "upgrade-forgets-down-node": (upgrade_while_worker_is_down, ALL_UPGRADED),
 }
 # These run in tests/extended/mutants, which keeps the gate short.
 EXTENDED_SCRIPTS: dict[str, tuple[Script, str]] = {
@@ -368,6 +395,8 @@ def run_script(script: Script) -> None:
     # The workload "networks" gives each node a router.
     scenario = Scenario(seed=0, workloads=frozenset({"networks"}), task_history_limit=1)
     scenario.scale = Scale(deletions_kept_s=0.5, scored_nodes=1)
+    if script is upgrade_while_worker_is_down:
+        scenario.feature_level = FEATURE_LEVEL_MIN
     cluster = CheckedCluster(scenario, Trace())
     cluster.start_machines()
     cluster.loop.run_until(3.0)

@@ -44,6 +44,8 @@ class Daemon:
         self.socket = folder / f"{name}.sock"
         self.docker_socket = docker_socket_of(self.socket)
         self.log_path = folder / f"{name}.log"
+        # swarmd runs from this source tree, if it is set.
+        self.source: Path | None = None
         self.process: subprocess.Popen[bytes] | None = None
         self._channel: grpc.Channel | None = None
 
@@ -59,7 +61,13 @@ class Daemon:
         count_daemons()
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+                cwd=self.source,
+                env=os.environ | {"PYTHONPATH": str(self.source)} if self.source else None,
             )
         return self.process
 

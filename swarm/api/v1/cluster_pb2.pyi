@@ -218,7 +218,7 @@ class Cluster(_message.Message):
     incarnation: _builtins.int
     """Increased by force-new-cluster and restore. Agents reject assignments from older incarnations."""
     feature_level: _builtins.int
-    """The log may contain operations up to this feature level."""
+    """Features up to this level may be used. The leader raises it once all nodes report a higher one."""
     is_rehearsal: _builtins.bool
     """Set by `cluster restore --rehearse`. Such a cluster leaves the living one alone (decision 83)."""
     restored_from: _builtins.str

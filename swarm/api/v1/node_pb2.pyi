@@ -225,11 +225,14 @@ class EngineDescription(_message.Message):
     RUNTIME_FIELD_NUMBER: _builtins.int
     RUNTIME_REASON_FIELD_NUMBER: _builtins.int
     ALLOWED_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     engine_version: _builtins.str
     runtime: _builtins.str
     """The runtime in use: docker, oci, demo or process."""
     runtime_reason: _builtins.str
     """Explains why the preferred runtimes were not available."""
+    feature_level: _builtins.int
+    """The highest feature level that the node supports. Release 0.2.0 has level 2, and reports none."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Labels from `swarmd --label`. Constraints match them as engine.labels.*."""
@@ -246,10 +249,11 @@ class EngineDescription(_message.Message):
         runtime: _builtins.str = ...,
         runtime_reason: _builtins.str = ...,
         allowed: _abc.Iterable[_builtins.str] | None = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "engine_version", b"engine_version", "labels", b"labels", "runtime", b"runtime", "runtime_reason", b"runtime_reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "engine_version", b"engine_version", "feature_level", b"feature_level", "labels", b"labels", "runtime", b"runtime", "runtime_reason", b"runtime_reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,6 +27,7 @@ from swarm.cli.volume.lost import restore_lost
 from swarm.client import Client, SwarmError
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
+from swarm.model.features import RESTORE_OPTIONS
 from swarm.model.schedules import is_scheduled
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import join_names, truncate_id
@@ -204,6 +205,9 @@ def restore(
             f"{source} is no target, so --env-file and BACKUP don't apply. To change a target's "
             "keys after the restore, run `swarmctl backup-target update`."
         )
+    has_options = location or rehearse or no_images
+    if has_options and session.client.daemon.info().feature_level < RESTORE_OPTIONS.level:
+        raise CliError(f"{RESTORE_OPTIONS.name} needs a newer swarmd. Install it on that machine.")
     with contextlib.nullcontext(io.BytesIO()) if location else _open_input(source) as file:
         settings = api.RestoreSettings(
             advertise_address=advertise_addr or "",

@@ -29,6 +29,7 @@ from swarm.images.dockerfile import DockerfileError, Instruction
 from swarm.images.dockerignore import BadPattern, Ignore
 from swarm.images.downgrade import downgrade
 from swarm.images.platforms import automatic_arguments, uses_automatic_arguments
+from swarm.model.features import QUERIED_BUILD_CONTEXTS
 from swarm.model.reference import IMAGE_CONTEXT, InvalidReference, parse, server_of
 
 # Matches the line that starts a step. The form with STEP comes from the builders of release 0.2.0.
@@ -145,7 +146,8 @@ def build_source(
     settings.names[:] = [normalize_tag(name) for name in settings.names]
     settings.bases[:] = list_bases(client, source.instructions, settings)
     warnings = _add_logins(settings)
-    start = _build_on_demand if client.daemon.info().queries_build_contexts else _build_from_archive
+    can_query = client.daemon.info().feature_level >= QUERIED_BUILD_CONTEXTS.level
+    start = _build_on_demand if can_query else _build_from_archive
     with closing(start(client, settings, source)) as messages:
         return _follow_build(messages, source, on_output, warnings)
 
@@ -184,7 +186,9 @@ def _build_from_archive(
 ) -> Generator[api.ImageProgress]:
     """Run a build on a manager of release 0.2.0."""
     if settings.contexts:
-        raise SwarmError("This manager is too old for additional contexts. Upgrade it first.")
+        raise SwarmError(
+            "This manager is too old for additional contexts. Run `swarmctl cluster upgrade`."
+        )
     folder = source.folder_by_name[""]
     within = _path_in_context(source.path, folder.root) if source.path.is_file() else ""
     settings.dockerfile = within or _FROM_OUTSIDE

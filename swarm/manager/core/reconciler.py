@@ -15,6 +15,7 @@ from swarm import api
 from swarm.manager.core.dispatcher.description_limit import DescriptionLimit
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
+from swarm.manager.core.feature_level import FeatureLevel
 from swarm.manager.core.image_names import find_revisions
 from swarm.manager.core.isolation import Isolation
 from swarm.manager.core.membership.roles import Membership, ProposeConfChange, TransferLeadership
@@ -146,6 +147,7 @@ class Reconciler:
                 # The scheduler must see a transfer's hold end only once that is committed.
                 Agenda(): Stage.AFTER_SCHEDULER,
                 RootRotation(): Stage.AFTER_SCHEDULER,
+                FeatureLevel(): Stage.AFTER_SCHEDULER,
                 ReleaseRecorder(): Stage.AFTER_SCHEDULER,
             }
         self._isolation = Isolation(

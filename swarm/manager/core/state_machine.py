@@ -22,8 +22,10 @@ from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.raft.config import Rng
 from swarm.manager.core.reconciler import Budget
 from swarm.manager.core.store import Ids, Store, StoreChange
+from swarm.model.features import is_too_old
 from swarm.model.limits import FROM_NODE, NOTICE_PERIOD_S
 from swarm.model.message_limits import clamp_message
+from swarm.model.rejections import NODE_TOO_OLD
 from swarm.model.scale import Scale
 
 TICK_S = 0.1
@@ -283,6 +285,9 @@ class ManagerCore:
         kind = message.WhichOneof("kind")
         if kind == "hello" and self._is_superseded(message.hello, out):
             self._close_session(session_id, "this cluster was replaced by a newer one", out)
+            return
+        if kind == "hello" and is_too_old(message.hello.description, self.store.cluster()):
+            self._close_session(session_id, NODE_TOO_OLD, out)
             return
         if kind != "hello" and not self.sessions.is_open(session_id):
             return  # Otherwise a node could stay up while a recovered cluster awaits its marks.

@@ -16,6 +16,7 @@ from swarm.simulation.invariants.canaries import CanaryInvariants
 from swarm.simulation.invariants.conditions import check_conditions
 from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
+from swarm.simulation.invariants.features import check_feature_level
 from swarm.simulation.invariants.files import FileInvariants
 from swarm.simulation.invariants.history import History
 from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
@@ -58,6 +59,7 @@ class Invariants:
         self.raft = RaftInvariants(self.log)
         self.tasks = TaskInvariants()
         self._scenario = cluster.scenario
+        self._cluster = cluster
         self._loads = cluster.loads
         self.placement = PlacementInvariants(mirror)
         self.carried = KeepInPlaceInvariants(mirror)
@@ -150,6 +152,7 @@ class Invariants:
         check_quarantine(self._scenario, changes)
         for check in (self.tasks, self.placement, self.carried, self.volumes):
             check.check_entry(changes)
+        check_feature_level(self._cluster, changes)
         check_conditions(self.mirror, changes)
         check_autoscaling(self.mirror, self._loads, changes)
         self.drains.check_entry()

@@ -152,6 +152,7 @@ class Cluster:
             member=members[0],
             now_ns=EPOCH_NS,
         )
+        transaction.changes[0].create.cluster.feature_level = self.scenario.feature_level
         for number, machine in enumerate((*managers[1:], *workers)):
             node = machine.as_node(machine.role, EPOCH_NS)
             node.number = number + 2  # The first manager has number 1.

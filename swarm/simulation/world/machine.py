@@ -80,6 +80,7 @@ class Machine:
             hostname=name,
             platform=api.Platform(architecture="x86_64", os="linux"),
             resources=self.whole,
+            engine=api.EngineDescription(feature_level=cluster.scenario.feature_level),
             routes=[MACHINE_ROUTE],
             volume_key=api.VolumeKey(digest=hashlib.sha256(name.encode()).digest()),
             root_ids=map(root_id_of, self.roots),

@@ -39,7 +39,6 @@ class Node:
 @pytest.fixture
 def node(manager, monkeypatch) -> Node:
     node = Node()
-    manager.info.queries_build_contexts = True
     monkeypatch.setattr("swarm.client.client.Images.build", node.build)
     return node
 
@@ -83,7 +82,7 @@ def test_manager_of_the_last_release_gets_an_archive(client, manager, folder):
             assert tar.getnames() == ["a", first.settings.dockerfile]
         yield api.ImageProgress(images=[api.Image()])
 
-    manager.info.queries_build_contexts, client.images.build = False, build
+    manager.info.feature_level, client.images.build = 0, build
     (folder / "a").write_text("a")
     (folder / "Dockerfile").write_text("FROM b\n")
     build_image(client, api.BuildSettings(), folder)

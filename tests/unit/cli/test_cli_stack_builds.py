@@ -115,7 +115,7 @@ def builder(tmp_path, monkeypatch, manager_class, request) -> Builder:
     made = Builder(lambda *words: request.getfixturevalue("swarmctl")(*words))
     for name in ("BuildImage", "ListImages", "GetImage", "TagImage", "DeployStack", "Plan"):
         monkeypatch.setattr(manager_class, name, getattr(made, name))
-    request.getfixturevalue("manager").info.queries_build_contexts = True
+    request.getfixturevalue("manager")
     for name, text in FILES.items():
         (tmp_path / "shop" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "shop" / name).write_text(text)

@@ -11,9 +11,10 @@ from swarm import api
 from swarm.host.disk import NoSpaceError
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
-from swarm.manager.core.store.snapshot import FEATURE_LEVEL, FEATURE_LEVEL_MIN, FORMAT
+from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.storage.wal import Wal
+from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from swarm.node import manager_lifecycle as management
 from swarm.node import node as node_module
 from swarm.node.config import NodeConfig

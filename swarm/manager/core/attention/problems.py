@@ -20,6 +20,7 @@ from swarm.manager.core.volumes.coverage import judge_service_coverage, judge_st
 from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.policy import default_target, labelled_target, target_name_of
+from swarm.model import features
 from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.containers import is_container
@@ -59,6 +60,8 @@ _DRILL_PATIENCE_NS = 10 * NS_PER_MINUTE
 _EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
 # A transfer that takes longer than this may hang, and holds up the next backups.
 _TRANSFER_PATIENCE_NS = 6 * NS_PER_HOUR
+# An upgrade that takes longer than this has probably stopped halfway.
+_UPGRADE_PATIENCE_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
 TASKS, DRILL = "tasks", "drill"
@@ -76,7 +79,7 @@ def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[a
 
 def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
     found = [*_examine_quorum(view), *_examine_rotation(view), *_examine_tokens(view, now_ns)]
-    found += _examine_state_backups(view, now_ns)
+    found += [*_examine_state_backups(view, now_ns), *_examine_versions(view)]
     return _about("cluster", "", "cluster", found)
 
 
@@ -210,6 +213,13 @@ def _examine_rotation(view: View) -> Iterator[api.Problem]:
         yield _warning("rotation", text, NODE_PATIENCE_NS)
 
 
+def _examine_versions(view: View) -> Iterator[api.Problem]:
+    if features.level_of_cluster(view.cluster()) < features.FEATURE_LEVEL:
+        advice = features.advise_upgrade(view.nodes())
+        text = f"New features are off until all nodes have the new version. {advice}"
+        yield _warning("versions", text, _UPGRADE_PATIENCE_NS)
+
+
 def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
     for user in view.rows(api.User):
         # A token with the same description replaces the older ones.
@@ -292,7 +302,8 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
 def _examine_state_backups(view: View, now_ns: int) -> Iterator[api.Problem]:
     yield from _describe_worst([judge_state_coverage(view, now_ns)])
     undecided = (row.name for row in view.rows(api.BackupTarget) if not row.HasField("is_default"))
-    if default_target(view) is None and (name := min(undecided, default="")):
+    is_possible = features.is_enabled(features.DEFAULT_TARGET, view.cluster())
+    if is_possible and default_target(view) is None and (name := min(undecided, default="")):
         text = (
             "All volumes and the cluster's state can now be backed up every night, without labels. "
             f"To begin, run `swarmctl backup-target update --default {name}`. To keep only the "

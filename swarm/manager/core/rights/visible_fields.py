@@ -34,7 +34,7 @@ _EVENT_ATTRIBUTES = (
     "condition", "blocked",
 )  # fmt: skip
 # The other problems of the cluster are about users and about removed services' volumes.
-_PUBLIC_KINDS = ("quorum", "leader")
+_PUBLIC_KINDS = ("quorum", "leader", "versions")
 _HIDDEN_PROBLEM = "Something needs attention. Only admins and the users of its stack see what."
 
 # Everybody sees all fields of these messages.

@@ -10,12 +10,9 @@ from swarm.manager.core.store.audit import StoredRecord
 from swarm.manager.core.store.kinds import KINDS, StoreObject
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.core.store.results import Remembered
+from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 
 FORMAT = 1
-# The feature level says which objects and rules a cluster's state may depend on. This swarmd reads
-# the levels from FEATURE_LEVEL_MIN to FEATURE_LEVEL, and creates clusters at FEATURE_LEVEL.
-FEATURE_LEVEL = 2
-FEATURE_LEVEL_MIN = 2  # Release 0.2.0 has this level, and all later versions must read its state.
 # Snapshots are split into chunks of a few hundred rows, as loading a chunk blocks the event loop.
 PIECE_BYTES_MAX = 64 << 10
 

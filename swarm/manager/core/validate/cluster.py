@@ -8,11 +8,11 @@ from swarm.manager.core.errors import (
     out_of_sequence,
 )
 from swarm.manager.core.store import View
-from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import networks, objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.node import new_node
 from swarm.model import defaults
+from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import fill_settings

@@ -16,7 +16,9 @@ from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import has_backup
+from swarm.model.features import is_too_old
 from swarm.model.messages import copy_with
+from swarm.model.rejections import NODE_TOO_OLD
 from swarm.model.tasks import is_terminal
 from swarm.model.volumes import is_folder
 
@@ -34,6 +36,8 @@ def join(
     present = view.node(node_id)
     if present is not None:
         return api.Transaction(who=_author_of(node_id), preconditions=[precondition(present)])
+    if is_too_old(description, view.cluster()):
+        raise errors.FailedPrecondition(NODE_TOO_OLD)
     node = new_node(node_id, role, description, availability, address, now_ns)
     node.number = pick_node_number(view, node_id)
     return objects.create(node, _author_of(node_id))

@@ -13,6 +13,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_owner, by_volume_name, owner_name_of
 from swarm.model.containers import is_container
+from swarm.model.features import KEPT_VOLUMES, is_enabled
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.stacks import stack_of, stack_of_annotations
@@ -53,6 +54,7 @@ def inherits(view: View, spec: api.ServiceSpec, record: api.VolumeRecord) -> boo
     )
     return (
         can_inherit(spec)
+        and is_enabled(KEPT_VOLUMES, view.cluster())
         and owner_name_of(record) == spec.annotations.name
         and record.stack in ("", stack_of_annotations(spec.annotations))
         and is_per_node(spec) == (not record.slot)

@@ -1,0 +1,79 @@
+"""What the leader does while some nodes have an older version."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.attention.problems import problems_of_cluster
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.validate import node
+from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
+from swarm.model.messages import copy_with
+from tests.support.data_cluster import DataCluster, db
+from tests.unit.manager.core.orchestrator.test_backups import Blog
+from tests.unit.manager.core.orchestrator.test_transfers import add_target, skip_hours
+
+
+def make_old(cluster):
+    old = copy_with(cluster.store.cluster(), feature_level=FEATURE_LEVEL_MIN)
+    cluster.propose(lambda draft: draft.replace(old))
+    return cluster
+
+
+def upgrade(cluster: DataCluster, *names: str) -> None:
+    new = api.EngineDescription(feature_level=FEATURE_LEVEL)
+    for name in names:
+        cluster.change_node(name, lambda row: row.description.engine.MergeFrom(new))
+
+
+def list_texts(cluster: DataCluster) -> list[str]:
+    return [problem.text for problem in problems_of_cluster(cluster.store, cluster.now_ns)]
+
+
+def test_dead_old_node_holds_level_until_it_is_removed() -> None:
+    cluster = make_old(DataCluster())
+    cluster.say_goodbye("b")
+    upgrade(cluster, "a")
+    cluster.fail_over()
+    cluster.run()
+    (text,) = list_texts(cluster)
+    assert "Upgrade node b with `swarmctl cluster upgrade`. If node b won't return" in text
+    cluster.request(node.remove(cluster.store, "b", False, "ann"))
+    assert cluster.store.cluster().feature_level == FEATURE_LEVEL
+    assert not list_texts(cluster)
+
+
+def test_old_node_joins_only_until_all_others_are_upgraded() -> None:
+    cluster = make_old(DataCluster())
+    old = api.NodeDescription(engine={"engine_version": "0.2.0"})
+    request = ("c", api.NODE_ROLE_WORKER, old, api.NODE_AVAILABILITY_ACTIVE, "", 0)
+    assert node.join(cluster.store, *request).changes
+    upgrade(cluster, "a", "b")
+    with pytest.raises(InvalidRequest, match="older than the cluster"):
+        node.join(cluster.store, *request)
+
+
+def test_data_removed_during_upgrade_never_returns() -> None:
+    cluster = make_old(DataCluster())
+    cluster.deploy(db())
+    cluster.rows().append("old")
+    assert "may be deleted" in cluster.down()
+    assert not cluster.deploy(db())
+    assert cluster.rows() == []
+    cluster.down()
+    upgrade(cluster, "a", "b")
+    cluster.deploy(db())
+    assert cluster.rows() == []
+    assert ["old"] in cluster.disks.values()
+
+
+def test_only_labelled_backups_run_during_upgrade() -> None:
+    blog = make_old(Blog())
+    add_target(blog, "s3:host/bucket", is_default=None)
+    blog.deploy_blog(**{"swarm.backup": "offsite"})
+    skip_hours(blog, 24)
+    blog.work()
+    ((made,),) = blog.listed.values()
+    assert not made.HasField("part")
+    assert "--default" not in str(list_texts(blog))
+    upgrade(blog, "a", "b", "c")
+    assert "--default" in str(list_texts(blog))
