@@ -20,7 +20,9 @@ from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.client.errors import SwarmError, UnsupportedError
 from swarm.client.features import check_data_kept, check_features
 from swarm.model.acting import claimed_name
+from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import HANG_TIMEOUT_S, REPOSITORY_WORK_S_MAX
+from swarm.model.messages import copy_with
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
@@ -626,6 +628,7 @@ class Cluster(_Calls):
 
     def drill(self, request: api.DrillRequest) -> Iterator[api.DrillResponse]:
         """Yield an overview, and then what each loss of nodes would break."""
+        request = copy_with(request, feature_level=FEATURE_LEVEL)
         return self._connection.follow(lambda s: s.control.Drill, request, resume=False)
 
     def watch_problems(self, *, with_drill: bool = False) -> Iterator[api.WatchProblemsResponse]:

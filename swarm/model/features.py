@@ -28,7 +28,8 @@ class Feature(NamedTuple):
 KEPT_VOLUMES = Feature(3, "Keeping a removed service's anonymous volumes")
 STACK_BACKUPS = Feature(3, "Backing up or restoring a whole stack")
 DEFAULT_TARGET = Feature(3, "A default backup target")
-# These two depend only on the swarmd that gets the request.
+# These depend only on the two ends of a call.
+DRILL_RESTORES = Feature(3, 'The result "needs a restore"')
 QUERIED_BUILD_CONTEXTS = Feature(3, "Sending only the files that a build reads")
 RESTORE_OPTIONS = Feature(3, "A restore from a target, or with --rehearse or --no-images,")
 

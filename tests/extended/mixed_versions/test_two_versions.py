@@ -13,7 +13,7 @@ import pytest
 
 from swarm import api
 from swarm.model.features import FEATURE_LEVEL
-from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, leader_of, settled
+from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, settled
 from tests.support.needs import needs
 from tests.support.upgrades.old_release import unpack_old_release
 from tests.support.waiting import until
@@ -131,6 +131,8 @@ def test_data_travels_between_versions(site: Site, is_leader_old: bool) -> None:
     site.run(add)
     assert "safe" in site.run("backup-target ls")
     site.run("volume backup data")
+    assert ("needs a restore" in site.run("drill --lose n2", fails=is_leader_old)) != is_leader_old
+    assert "STAYS DOWN" in site.run("drill --lose n2", old=True, fails=True)
     site.run("exec db rm /data/order")
     site.run("volume restore --force data")
     site.run("volume move --to n1 data", old=True)
@@ -139,12 +141,9 @@ def test_data_travels_between_versions(site: Site, is_leader_old: bool) -> None:
 
 
 def test_level_waits_for_old_manager_and_then_keeps_it_out(site: Site) -> None:
-    first, second = managers = site.start(2)
+    first, second = site.start(1, 1)
     site.upgrade(first)
-    # Each restart causes an election, which either manager may win.
-    while leader_of(managers) is not first:
-        second.terminate()
-        second.start()
+    first.set_role("n2", manager=True)
     until(lambda: settled(first, 2, 2))
     assert f"node n2 {ADVICE}" in site.run("explain cluster")
     create = "service create --name db --constraint node.hostname==n2 --mount dst=/data"
@@ -158,7 +157,7 @@ def test_level_waits_for_old_manager_and_then_keeps_it_out(site: Site) -> None:
 
     site.upgrade(second)
     site.await_new_level()
-    token = first.tokens().worker_token
+    token = site.run("join-token -q worker").strip()
     with pytest.raises(grpc.RpcError, match="older than the cluster"):
         site.start_old_node().join(token, f"{first.address}:2377")
     second.terminate()
