@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS, NO_BACKUP
 from swarm.model.units import blank_unprintable, name_all
 
 # This swarmd reads the levels from FEATURE_LEVEL_MIN to FEATURE_LEVEL, and creates clusters at
@@ -66,6 +65,9 @@ def features_of(request: object) -> Iterator[Feature]:
 
 
 def _features_of_spec(spec: api.ServiceSpec) -> Iterator[Feature]:
+    # Every command loads this module, and most would otherwise not wait for this import.
+    from swarm.model.settings import BACKUP, BACKUP_FOLDERS, NO_BACKUP
+
     labels = spec.annotations.labels
     if labels.get(BACKUP.label) == NO_BACKUP:
         yield Feature(3, f"The label {BACKUP.label}={NO_BACKUP}")
