@@ -272,7 +272,7 @@ class Connection:
             except CallError as error:
                 rounds.record_failure(error)
             except UnusableEndpointError as error:
-                rounds.record_skipped(error)
+                rounds.record_skipped(error, left)
             if not rounds.should_retry():
                 raise self._final_error(rounds, deadline_s, changes) from rounds.failure
             self._next_endpoint()
@@ -402,8 +402,12 @@ class _Attempts:
         self.failure: CallError | None = None
         self.unusable: UnusableEndpointError | None = None
 
-    def record_skipped(self, error: UnusableEndpointError) -> None:
+    def record_skipped(self, error: UnusableEndpointError, left_s: float) -> None:
+        """Count an endpoint that got no call. `left_s` remained before we began to open it."""
         self.tried += 1
+        if self.tried < self.size:
+            # Slow SSH logins must not use up the time of the managers that are yet to be tried.
+            self.deadline = time.monotonic() + left_s
         self.unreachable += 1
         self.unusable = self.unusable or error
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -27,6 +28,7 @@ _OUTPUT_BYTES_MAX = 4 << 20
 _LINE_BYTES_MAX = 16 << 10  # a user's token must fit
 _LINES_SHOWN = 15
 _TUNNEL_CONNECT_S = 5  # the next manager is tried after this time
+_PROXY_LOGIN_S = 25  # ConnectTimeout also runs while the user answers a jump host's questions
 _RETRY_PAUSE_S = 10.0  # servers ban a client whose logins keep failing
 _EXIT_WAIT_S = 1.0
 # This line separates a script's output from banners, and from the greetings of a login shell.
@@ -50,6 +52,14 @@ _AS_ROOT = ("sh", "-c", '[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"', 
 # If the connection breaks, the second `cat` takes the output. So a script never stops halfway.
 _WRAPPER = f"""echo; echo {_MARK}
 {{ sh -ec "$1"; code=$?; echo; echo {_MARK} $code; }} 2>&1 | {{ cat; cat >/dev/null; }}"""
+# If a script doesn't start, the first of these words in the output chooses the error.
+_PROBLEM_BY_WORDS = {
+    "Session open refused": "The SSH server refuses a session. Set its MaxSessions to 3 or more.",
+    "have a tty": "Can't become root. Log in as root, or remove sudo's setting requiretty.",
+    "Unmatched": "The login shell isn't supported. Use a login with bash, zsh or fish.",
+    "sudo": "Can't become root. Log in as root, or allow sudo without a password.",
+    "": "Can't run a command.",
+}
 
 _connection_by_address: dict[SshAddress, SshConnection] = {}
 
@@ -114,11 +124,16 @@ class SshConnection:
         destination = self.address.to_arguments()
         options = [f"-o{option}" for option in _MASTER_OPTIONS]
         settings = subprocess.run(["ssh", "-G", *destination], capture_output=True, check=False)
+        has_proxy = re.search(rb"^proxy(jump|command) ", settings.stdout, re.MULTILINE)
+        if has_proxy and os.isatty(2):
+            timeout_s = max(timeout_s, _PROXY_LOGIN_S)
         if b"connecttimeout none" in settings.stdout:
             options.append(f"-oConnectTimeout={timeout_s}")
         ssh = ("ssh", "-S", f"{self._folder}/control", *options, *destination)
+        # A proxy that ignored Ctrl-C would keep asking for its password after we have ended.
+        prefix = () if has_proxy else _IGNORING_CTRL_C
         # `cat` ends when this process no longer holds its stdin.
-        self._master = _Program(*_IGNORING_CTRL_C, *ssh, f"echo; echo {_MARK}; exec cat")
+        self._master = _Program(*prefix, *ssh, f"echo; echo {_MARK}; exec cat")
         return self._master
 
     def close(self) -> None:
@@ -186,9 +201,8 @@ class SshConnection:
         program = _Program(*self._through_master(), command)
         try:
             if not program.skip_to(_MARK):
-                problem = "Can't run a command."
-                if any("sudo" in line for line in program.last_lines):
-                    problem = "Can't become root. Log in as root, or allow sudo without a password."
+                said = " ".join(program.last_lines)
+                problem = next(text for words, text in _PROBLEM_BY_WORDS.items() if words in said)
                 raise SwarmError(_quote_output(problem, program.last_lines))
             yield program
         finally:

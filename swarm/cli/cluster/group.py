@@ -45,7 +45,7 @@ allow_option = list_option(
 )
 machine_flags = option_group(allow_option, plan_flag)
 # Maps each flag that changes a cluster setting to its field in ClusterSpec.
-_SETTINGS = {
+SETTINGS = {
     "autolock": "auto_lock",
     "cert_expiry": "certificate_expiry_ns",
     "dispatcher_heartbeat": "heartbeat_period_ns",
@@ -199,7 +199,7 @@ def _reject_settings(ctx: click.Context) -> None:
     for name in ("data_path_port", "default_addr_pool", "default_addr_pool_mask_length"):
         if was_given(ctx, name):
             raise CliError(f"--{name.replace('_', '-')} can't be changed in an existing cluster.")
-    for name in ("availability", *_SETTINGS):
+    for name in ("availability", *SETTINGS):
         if was_given(ctx, name):
             flag = name.replace("_", "-")
             verb = "node update" if name == "availability" else "swarm update"
@@ -295,7 +295,7 @@ def leave(session: Session, force: bool) -> None:
 )
 @click.pass_context
 def update(ctx: click.Context, **settings: int | None) -> None:
-    if all(settings[name] is None for name in _SETTINGS):
+    if all(settings[name] is None for name in SETTINGS):
         click.echo(ctx.get_help())
         return
     session: Session = ctx.obj
@@ -307,7 +307,7 @@ def update(ctx: click.Context, **settings: int | None) -> None:
 
 def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
     cluster = client.cluster.get().cluster
-    for name, field in _SETTINGS.items():
+    for name, field in SETTINGS.items():
         if settings[name] is not None:
             setattr(cluster.spec, field, settings[name])
     client.cluster.update(cluster.meta.version, cluster.spec)

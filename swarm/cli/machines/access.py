@@ -15,7 +15,7 @@ from swarm.client import Client, InvalidTokenError, SwarmError, contexts
 from swarm.client.endpoints import TUNNEL_TARGET, parse_endpoints
 from swarm.client.machines.machine import Machine
 from swarm.client.tokens import cluster_id_of, read_token
-from swarm.model.networks import join_host_port, node_port_of, partition_host_port
+from swarm.model.networks import join_host_port, node_port_of
 
 _DIRECT_TIMEOUT_S = 5.0
 
@@ -74,8 +74,7 @@ def _reaches_directly(credentials: api.Credentials) -> bool:
 
 def _tunnel_to(manager: Machine) -> str:
     survey = manager.survey
-    listens_on_all = partition_host_port(survey.listen_addr)[0] in ("", "0.0.0.0", "::")  # noqa: S104
-    host = "127.0.0.1" if listens_on_all else survey.node_address
+    host = survey.node_address if survey.listen_host else "127.0.0.1"
     target = join_host_port(host, node_port_of(survey.join_port))
     return f"{manager.address}/{target}".removesuffix(f"/{TUNNEL_TARGET}")
 

@@ -88,7 +88,7 @@ class Fleet:
             problems = problems or self.run(own, dial)
         return problems + [
             f"{join_names(sorted(names))} can't reach {target.port} of {target.name} at "
-            f"{target.host}. Open it in the firewall."
+            f"{target.host}. Open it in the firewall, or check the node's --advertise-addr."
             for target, names in sorted(names_by_target.items())
         ]
 

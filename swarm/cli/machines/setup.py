@@ -15,6 +15,7 @@ import click
 
 from swarm import api
 from swarm.cli.cluster.group import (
+    SETTINGS,
     address_flags,
     machine_flags,
     parse_availability,
@@ -33,18 +34,23 @@ from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.endpoints import parse_ssh_address
 from swarm.client.machines import admission, software
-from swarm.client.machines.addresses import choose_addresses
+from swarm.client.machines.addresses import check_address_flag, choose_addresses
 from swarm.client.machines.machine import SSH_LABEL, Machine, Target
 from swarm.client.machines.survey import Port
 from swarm.client.machines.upgrades import is_up, name_of, release_of, version_of
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.host_access import missing_access, parse_allowed
-from swarm.model.networks import DEFAULT_DATA_PATH_PORT, node_port_of, partition_host_port
+from swarm.model.networks import (
+    DEFAULT_DATA_PATH_PORT,
+    fill_settings,
+    node_port_of,
+    partition_host_port,
+)
 from swarm.model.units import join_names
 
 _AGAIN = "Fix that, and run this command again. It continues where it has stopped."
 _OWN_PARAMETERS = ("machines", "allow", "plan", "role")
-_NODE_PARAMETERS = ("advertise_addr", "availability", "data_path_addr", "listen_addr")
+_ADDRESS_PARAMETERS = ("advertise_addr", "data_path_addr", "listen_addr")
 _DOCTOR_ATTEMPTS = 2  # the first may come before all nodes know the new ones
 
 
@@ -55,14 +61,17 @@ def init_machines(ctx: click.Context, machines: Sequence[str]) -> int:
         raise CliError("Run --force-new-cluster on the manager, without an address.", EXIT_USAGE)
     roles = admission.choose_roles(len(machines))
     setup = _Setup(ctx, machines, roles, ctx.params["data_path_port"])
-    setup.admit(_find_own_cluster(setup.machines), nodes=())
+    cluster_id = setup.find_own_cluster()
+    setup.admit(cluster_id, nodes=())
     if ctx.params["plan"]:
         return setup.print_plan()
     setup.install(nodes=())
     setup.create_cluster()
     access.enter_cluster(session, setup.machines[0])
-    if ctx.params["autolock"] and (key := session.client.cluster.unlock_key()):
-        print_unlock_key(key)
+    if cluster_id:
+        _check_settings(ctx, session.client.cluster.get().cluster)
+    if ctx.params["autolock"]:
+        print_unlock_key(session.client.cluster.unlock_key())
     setup.join_and_check()
     user = session.client.users.get_caller().user.spec.annotations.name
     click.echo(
@@ -114,21 +123,23 @@ def label_node(session: Session, machine: Machine) -> None:
         )
 
 
-def _find_own_cluster(machines: Sequence[Machine]) -> str:
-    """Return the id of the cluster that an earlier `init` of these machines has begun, or ""."""
-    if not machines or not machines[0].survey.cluster_id:
-        return ""
-    first, list_names = machines[0], ("node", "ls", "--format={{.Hostname}}")
-    try:
-        labelled = first.run_swarmctl(*list_names, f"--filter=node.label={SSH_LABEL}")
-        strangers = set(first.run_swarmctl(*list_names)) - {one.name for one in machines}
-    except SwarmError as error:
+def _check_settings(ctx: click.Context, cluster: api.Cluster) -> None:
+    """Raise CliError if an earlier run has created the cluster with other flags."""
+    network = fill_settings(cluster.network)
+    actual: dict[str, object] = {name: getattr(cluster.spec, key) for name, key in SETTINGS.items()}
+    actual["data_path_port"] = network.data_path_port
+    actual["default_addr_pool"] = ",".join(network.address_pools)
+    actual["default_addr_pool_mask_length"] = network.subnet_length
+    wanted = ctx.params | {"default_addr_pool": ",".join(ctx.params["default_addr_pool"])}
+    if flags := [_flag_of(n) for n in actual if was_given(ctx, n) and wanted[n] != actual[n]]:
         raise CliError(
-            f"{first.name}: It is in a cluster, but isn't a working manager. {error.message}"
-        ) from None
-    would_grow = not all(one.survey.cluster_id for one in machines)
-    is_own = first.name in labelled and not (strangers and would_grow)
-    return first.survey.cluster_id if is_own else ""
+            f"The cluster already exists, with another value of {join_names(flags)}. Leave that "
+            "out. `swarmctl swarm update` can change most settings."
+        )
+
+
+def _flag_of(parameter: str) -> str:
+    return f"--{parameter.replace('_', '-')}"
 
 
 class _Setup:
@@ -138,6 +149,8 @@ class _Setup:
         self, ctx: click.Context, hosts: Sequence[str], roles: Sequence[str], udp_port: int | None
     ) -> None:
         parse_availability(ctx.params["availability"])
+        for name in _ADDRESS_PARAMETERS:
+            check_address_flag(_flag_of(name), ctx.params[name] or "", len(hosts))
         self._ctx = ctx
         self._session: Session = ctx.obj
         self._allowed = parse_allowed(ctx.params["allow"])
@@ -149,9 +162,29 @@ class _Setup:
         self.machines, self._problems = self._fleet.survey(self._role_by_address)
         self._newcomers = [one for one in self.machines if not one.survey.cluster_id]
         self._ip_by_machine = {one: one.survey.node_address for one in self.machines}
-        if listen_addr := ctx.params["listen_addr"]:
-            for machine in self._newcomers:
-                machine.survey = replace(machine.survey, listen_addr=listen_addr)
+        given = {
+            name: ctx.params[name] for name in ("advertise_addr", "listen_addr") if ctx.params[name]
+        }
+        for machine in self._newcomers:
+            machine.survey = replace(machine.survey, **given)
+
+    def find_own_cluster(self) -> str:
+        """Return the id of the cluster that an earlier `init` has begun, or ""."""
+        members = [one for one in self.machines if one not in self._newcomers]
+        if members and self.machines[0].address != next(iter(self._role_by_address)):
+            stop_at(self._problems, UNCHANGED)  # Only the first machine can tell whose they are.
+        if not members or members[0] is not self.machines[0]:
+            return ""
+        first, list_names = members[0], ("node", "ls", "--format={{.Hostname}}")
+        if first.survey.role != "manager":
+            return ""
+        try:
+            labelled = first.run_swarmctl(*list_names, f"--filter=node.label={SSH_LABEL}")
+            strangers = set(first.run_swarmctl(*list_names)) - {one.name for one in self.machines}
+        except SwarmError as error:
+            raise CliError(f"{first.name}: Its cluster doesn't answer. {error.message}") from None
+        is_own = first.name in labelled and not (strangers and self._newcomers)
+        return first.survey.cluster_id if is_own else ""
 
     def admit(self, cluster_id: str, nodes: Sequence[api.NodeView]) -> None:
         """Choose the addresses. Raise CliError with all reasons why machines can't join."""
@@ -185,14 +218,8 @@ class _Setup:
                     f"The cluster runs {theirs}, but new nodes would get {ours}. Use the "
                     "cluster's swarmctl, or run `swarmctl cluster upgrade` first."
                 )
-        surveys, wanted = (
-            [one.survey for one in self._newcomers],
-            self._ctx.params["advertise_addr"],
-        )
         try:
-            chosen = choose_addresses(
-                surveys, partition_host_port(wanted or "")[0], [*version_by_ip]
-            )
+            chosen = choose_addresses([one.survey for one in self._newcomers], [*version_by_ip])
             self._ip_by_machine.update(zip(self._newcomers, chosen, strict=True))
         except SwarmError as error:
             yield error.message
@@ -218,8 +245,7 @@ class _Setup:
         named = {one.survey.node_id for one in self.machines}
         node_ids = [view.node.id for view in nodes if is_up(view) and view.node.id not in named]
         others = [one for key in node_ids for one in _list_targets(self._session.client, key)]
-        advice = f"If an address is wrong, choose another with --advertise-addr.\n{_AGAIN}"
-        stop_at(self._fleet.test_ports(own, others), advice)
+        stop_at(self._fleet.test_ports(own, others), _AGAIN)
 
     def _list_ports(self, machine: Machine) -> list[Port]:
         ports = admission.list_tcp_ports(self._role_of(machine), machine.survey.join_port)
@@ -263,7 +289,7 @@ class _Setup:
         if not machine.survey.cluster_id:
             tokens = client.cluster.join_tokens()
             token = tokens.manager if self._role_of(machine) == "manager" else tokens.worker
-            flags = self._repeat_flags(machine, _NODE_PARAMETERS)
+            flags = self._repeat_flags(machine, (*_ADDRESS_PARAMETERS, "availability"))
             machine.join_cluster(token, tokens.join_addresses, flags)
         node_id = machine.survey.node_id
         try:

@@ -94,7 +94,7 @@ class _Upgrade:
 
     def __init__(self, session: Session, hosts: Sequence[str]) -> None:
         self.version = software.find_version()
-        # These lines name the outdated workers that are down.
+        # These lines name the workers that are down.
         self.skipped: list[str] = []
         self._session, self._client = session, session.client
         self._fleet = Fleet()
@@ -191,14 +191,10 @@ class _Upgrade:
         self, view: api.NodeView, machine: Machine | None, nodes: Sequence[api.NodeView]
     ) -> Iterator[str]:
         """Decide whether to upgrade or skip a node, and yield its problems."""
-        if is_up(view):
-            if not is_outdated(view, self.version):
-                return
-        elif not (machine and upgrades.is_half_upgraded(view, machine.survey, nodes)):
-            if version_of(view) != self.version:
-                self.skipped.append(
-                    f"Skipped {name_of(view)}, which is down with {version_of(view)}."
-                )
+        if is_up(view) and not is_outdated(view, self.version):
+            return
+        if not is_up(view) and not (machine and self._needs_repair(view, machine, nodes)):
+            self.skipped.append(f"Skipped {name_of(view)}, which is down with {version_of(view)}.")
             return
         if machine is None:
             yield "It has no working SSH address. Add ssh://USER@HOST to this command."
@@ -211,6 +207,13 @@ class _Upgrade:
         is_own = agent_address.endswith(f":{port.number}")
         if is_up(view) and port in machine.survey.used_ports and not is_own:
             yield f"A program or a service uses {port}, which swarmd needs. Give it another port."
+
+    def _needs_repair(
+        self, view: api.NodeView, machine: Machine, nodes: Sequence[api.NodeView]
+    ) -> bool:
+        """Return True if a node that is down was named alone, or an upgrade may have broken it."""
+        is_broken = upgrades.is_half_upgraded(view, machine.survey.version, nodes, self.version)
+        return is_broken or self._named == [machine]
 
     def _find_obstacles(self, nodes: Sequence[api.NodeView]) -> list[str]:
         transfers = [view.transfer for view in self._client.transfers.list()]
@@ -229,7 +232,9 @@ class _Upgrade:
         machines = self._machine_by_node_id.values()
         for machine in machines:
             label_node(self._session, machine)
-        problems = self._fleet.run(machines, lambda one: one.install("--prepare"))
+        warnings: list[str] = []
+        problems = self._fleet.run(machines, lambda one: warnings.extend(one.install("--prepare")))
+        print_warnings(sorted(warnings))
         stop_at(problems, "No node was restarted. Fix that, and run this command again.")
 
     def switch_nodes(self, unlock_key: str) -> None:
@@ -265,6 +270,11 @@ class _Upgrade:
         if is_manager:
             wait_for(machine, lambda: "" if machine.has_caught_up() else "the manager to catch up")
         wait_for(machine, find_missing, _STEADY_S)
+        now = (view.task for view in client.tasks.list(node_ids=[old.node.id]))
+        if broken := join_names(upgrades.list_broken_tasks(before, now)):
+            raise CliError(
+                f"{broken} failed after the restart. See `swarmctl node ps {machine.name}`."
+            )
 
     def print_node(self, view: api.NodeView, status: str) -> None:
         change = f"{version_of(view)} -> {self.version}"

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from swarm.client.errors import SwarmError
 from swarm.client.machines.survey import Interface, Survey
+from swarm.model.networks import agent_port, partition_host_port
 from swarm.model.units import join_names
 
 # These lead only to a machine's own containers and virtual machines.
@@ -17,13 +19,39 @@ _BRIDGE = re.compile(r"(docker|podman|cni|virbr|lx[cd]br|incusbr|swarm).*|br-[0-
 _KINDS = ("public", "private", "IPv6")
 
 
-def choose_addresses(surveys: Sequence[Survey], wanted: str, known: Sequence[str]) -> list[str]:
+def check_address_flag(flag: str, value: str, machine_count: int) -> None:
+    """Raise SwarmError unless a value such as "eth1:5000" can apply to each machine."""
+    host, port = partition_host_port(value)
+    if port and not (port.isdecimal() and int(port) > 0 and agent_port(int(port)) < 1 << 16):
+        raise SwarmError(f"{flag} has the invalid port {port}.")
+    with suppress(ValueError):
+        if not ip_address(host).is_unspecified and machine_count > 1:
+            raise SwarmError(f"{flag} applies to each machine, so name an interface.")
+
+
+def choose_addresses(surveys: Sequence[Survey], known: Sequence[str]) -> list[str]:
     """Return an IP address for each machine, or raise SwarmError if the user must choose.
 
-    `wanted` is the value of --advertise-addr. `known` has the addresses of the cluster's managers.
+    A machine's own settings come first. `known` has the addresses of nodes that have joined.
     """
-    if wanted:
-        return _apply_flag(surveys, wanted)
+    given = [_find_given_address(survey) for survey in surveys]
+    others = [survey for survey, address in zip(surveys, given, strict=True) if not address]
+    found = iter(_choose_network(others, [*known, *filter(None, given)]))
+    return [address or next(found) for address in given]
+
+
+def _find_given_address(survey: Survey) -> str:
+    wanted = partition_host_port(survey.advertise_addr)[0] or survey.listen_host
+    with suppress(ValueError):
+        return wanted and str(ip_address(wanted))
+    if found := [one.address for one in survey.interfaces if one.name == wanted]:
+        return str(min(found, key=lambda one: one.version).ip)
+    raise SwarmError(
+        f"{survey.hostname}: It has no address on {wanted}. It has {_describe(survey.interfaces)}."
+    )
+
+
+def _choose_network(surveys: Sequence[Survey], known: Sequence[str]) -> list[str]:
     # VirtualBox gives all its machines the same address.
     owners = Counter(one.address.ip for survey in surveys for one in survey.interfaces)
     usable = [
@@ -34,12 +62,12 @@ def choose_addresses(surveys: Sequence[Survey], wanted: str, known: Sequence[str
         ]
         for survey in surveys
     ]
-    managers = [ip_address(address) for address in known]
-    preferences = [_keep_shared_subnets(usable, managers)]
+    members = [ip_address(address) for address in known]
+    preferences = [_keep_shared_subnets(usable, members)]
     preferences += (
         [[one for one in own if _kind_of(one.address.ip) == kind] for own in usable]
         for kind in _KINDS
-        if not managers or kind in map(_kind_of, managers)
+        if not members or kind in map(_kind_of, members)
     )
     choices = next(filter(all, preferences), None)
     if choices is not None and all(len({one.name for one in own}) == 1 for own in choices):
@@ -52,7 +80,7 @@ def choose_addresses(surveys: Sequence[Survey], wanted: str, known: Sequence[str
 
 
 def _keep_shared_subnets(
-    usable: list[list[Interface]], managers: Sequence[IPv4Address | IPv6Address]
+    usable: list[list[Interface]], members: Sequence[IPv4Address | IPv6Address]
 ) -> list[list[Interface]]:
     """Return each machine's interfaces in the private subnets that have all of the machines."""
     subnets = {
@@ -62,29 +90,9 @@ def _keep_shared_subnets(
         subnet
         for subnet in subnets
         if all(any(one.address.network == subnet for one in own) for own in usable)
-        and (not managers or any(address in subnet for address in managers))
+        and (not members or any(address in subnet for address in members))
     }
     return [[one for one in own if one.address.network in shared] for own in usable]
-
-
-def _apply_flag(surveys: Sequence[Survey], wanted: str) -> list[str]:
-    try:
-        address = ip_address(wanted)
-    except ValueError:
-        pass
-    else:
-        if len(surveys) > 1:
-            raise SwarmError("--advertise-addr applies to each machine, so name an interface.")
-        return [str(address)] * len(surveys)
-    found = [[one.address for one in survey.interfaces if one.name == wanted] for survey in surveys]
-    problems = [
-        f"{survey.hostname}: It has no address on {wanted}. It has {_describe(survey.interfaces)}."
-        for survey, own in zip(surveys, found, strict=True)
-        if not own
-    ]
-    if problems:
-        raise SwarmError("\n".join(problems))
-    return [str(min(own, key=lambda one: one.version).ip) for own in found]
 
 
 def _kind_of(address: IPv4Address | IPv6Address) -> str:

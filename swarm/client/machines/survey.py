@@ -44,7 +44,9 @@ class Survey:
     # The installed version, which may not be the one that runs.
     version: str
     is_running: bool
+    # These are swarmd's settings, and may be empty.
     listen_addr: str
+    advertise_addr: str
     # True if this manager needs the unlock key when it starts.
     has_lock: bool
     # The rest is empty if the machine is in no cluster. The address also needs a running swarmd.
@@ -52,6 +54,12 @@ class Survey:
     cluster_id: str
     node_id: str
     node_address: str
+
+    @property
+    def listen_host(self) -> str:
+        """The address or interface on which swarmd listens, or "" if it listens on all."""
+        host = partition_host_port(self.listen_addr)[0]
+        return "" if host in ("0.0.0.0", "::") else host  # noqa: S104
 
     @property
     def join_port(self) -> int:
@@ -85,6 +93,7 @@ def parse_survey(lines: Iterable[str], now_s: float) -> Survey:
             version=text["version"],
             is_running=bool(text["running"]),
             listen_addr=text["listen_addr"],
+            advertise_addr=text["advertise_addr"],
             has_lock=bool(text["lock"]),
             role=text["role"],
             cluster_id=text["cluster_id"],

@@ -30,6 +30,7 @@ if [ -n "$(read_state node_id)" ]; then
 fi
 if [ -e "$state_dir/autolock" ]; then echo lock=yes; fi
 echo "listen_addr=$(read_state listen_addr || read_setting 'listen[-_]addr')"
+echo "advertise_addr=$(read_setting 'advertise[-_]addr')"
 echo "version=$(/usr/local/bin/swarmctl --version | sed 's/.* //')"
 echo "node_address=$(swarmctl info --format '{{.Swarm.NodeAddr}}')"
 if swarmctl version >/dev/null; then echo running=yes; fi

@@ -6,8 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
-from swarm.client.machines.survey import Survey
-from swarm.model.tasks import is_desired_running, is_terminal, slot_key, task_name
+from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key, task_name
 from swarm.model.transfers import describe_conflict, is_backup, is_running
 from swarm.model.units import blank_unprintable
 
@@ -53,10 +52,18 @@ def check_versions(old: str, new: str) -> Iterator[str]:
         )
 
 
-def is_half_upgraded(view: api.NodeView, survey: Survey, nodes: Sequence[api.NodeView]) -> bool:
-    """Return True if an upgrade may be the reason why this node is down."""
-    leaders = [one for one in nodes if one.manager.leader and view.HasField("manager")]
-    return any(survey.version != version_of(one) for one in (view, *leaders))
+def is_half_upgraded(
+    view: api.NodeView, installed: str, nodes: Sequence[api.NodeView], version: str
+) -> bool:
+    """Return True if an upgrade may be the reason why this node is down.
+
+    Either its installed version has never reported, or other nodes are yet to get that version.
+    """
+    others = {version_of(one) for one in nodes} - {installed}
+    is_ahead = any(
+        installed == version or release_of(one) < release_of(installed) for one in others
+    )
+    return installed != version_of(view) or is_ahead
 
 
 def find_obstacles(others: Iterable[api.NodeView], transfers: Iterable[api.Transfer]) -> list[str]:
@@ -87,3 +94,13 @@ def list_missing_tasks(before: Iterable[api.Task], now: Iterable[api.Task]) -> l
     wanted = [task for task in now if is_desired_running(task) and not is_terminal(task)]
     slots -= {slot_key(task) for task in wanted if task.status.state == api.TASK_STATE_RUNNING}
     return sorted({task_name(task) for task in wanted if slot_key(task) in slots})
+
+
+def list_broken_tasks(before: Sequence[api.Task], now: Iterable[api.Task]) -> list[str]:
+    """Return the names of the replicas that have failed since a restart, and never before it."""
+    unsteady = {slot_key(task) for task in before if has_failed(task)}
+    steady = (
+        task for task in before if is_desired_running(task) and slot_key(task) not in unsteady
+    )
+    ids = {task.id for task in steady if task.status.state == api.TASK_STATE_RUNNING}
+    return sorted(task_name(task) for task in now if task.id in ids and has_failed(task))

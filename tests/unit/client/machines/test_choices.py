@@ -10,7 +10,7 @@ from swarm import api
 from swarm.client import SwarmError
 from swarm.client.endpoints import parse_endpoints, parse_ssh_address
 from swarm.client.machines import admission, upgrades
-from swarm.client.machines.addresses import choose_addresses
+from swarm.client.machines.addresses import check_address_flag, choose_addresses
 from swarm.client.machines.survey import Survey, parse_survey
 
 GOOD = ("kernel=Linux", "python=yes", "time=0", "free_kib=9000000", "hostname=n1", "identity=a")
@@ -24,7 +24,7 @@ def choose(*addresses: str, wanted: str = "", known: tuple[str, ...] = ()) -> li
     """Choose for two machines. "N" in an address stands for the machine's number."""
     route = "route=ens10 0000090A 0000FFFF"  # 10.9.0.0/16
     surveys = [survey(route, *(f"address={a}".replace("N", n) for a in addresses)) for n in "12"]
-    return choose_addresses(surveys, wanted, known)
+    return choose_addresses([replace(one, advertise_addr=wanted) for one in surveys], known)
 
 
 @pytest.mark.parametrize(
@@ -59,10 +59,22 @@ def test_machine_without_ip_has_interfaces_from_its_routes() -> None:
     assert choose("5.5.5.N", "10.9.0.N", wanted="ens10") == ["10.9.0.1", "10.9.0.2"]
 
 
-@pytest.mark.parametrize(("wanted", "said"), [("wg0", "no address on"), ("5.5.5.5", "interface")])
-def test_flag_that_fits_no_machine_is_refused(wanted: str, said: str) -> None:
+def test_machine_that_listens_on_one_network_chooses_it() -> None:
+    first = survey("address=10.0.0.1/24 eth0", "address=10.1.0.1/24 eth1", "listen_addr=eth1:5000")
+    second = survey("address=10.0.0.2/24 eth0", "address=10.1.0.2/24 eth1")
+    assert choose_addresses([first, second], ()) == ["10.1.0.1", "10.1.0.2"]
+
+
+def test_missing_interface_is_refused() -> None:
+    with pytest.raises(SwarmError, match="no address on wg0"):
+        choose("10.0.0.N/24 eth0", wanted="wg0")
+
+
+@pytest.mark.parametrize(("value", "said"), [("eth0:65534", "port"), ("5.5.5.5", "interface")])
+def test_flag_that_cannot_fit_two_machines_is_refused(value: str, said: str) -> None:
+    check_address_flag("--listen-addr", "0.0.0.0:5000", 2)
     with pytest.raises(SwarmError, match=said):
-        choose("10.0.0.N/24 eth0", wanted=wanted)
+        check_address_flag("--listen-addr", value, 2)
 
 
 def test_cluster_has_one_manager_or_three() -> None:
@@ -120,9 +132,11 @@ def test_tunnel_leads_to_the_managers_port_unless_named() -> None:
     assert full.ssh.to_arguments() == ["-lanna", "-p22", "--", "::1"]
 
 
-def node(name: str, role: str = "worker", *, up: bool = True) -> api.NodeView:
+def node(
+    name: str, role: str = "worker", *, up: bool = True, version: str = "0.2.0"
+) -> api.NodeView:
     view = api.NodeView()
-    view.node.description.hostname, view.node.description.engine.engine_version = name, "0.2.0"
+    view.node.description.hostname, view.node.description.engine.engine_version = name, version
     view.node.status.state = api.NODE_STATE_READY if up else api.NODE_STATE_DOWN
     view.node.spec.role = api.NODE_ROLE_WORKER if role == "worker" else api.NODE_ROLE_MANAGER
     if role != "worker":
@@ -145,11 +159,21 @@ def test_order_is_repairs_followers_leader_workers() -> None:
     assert "".join(map(upgrades.name_of, upgrades.sort_nodes(nodes))) == "dcba"
 
 
-def test_only_a_node_with_other_software_is_repaired() -> None:
-    down, old = node("a", "follower", up=False), survey("version=0.2.0")
-    nodes = [down, node("b", "leader")]
-    assert not upgrades.is_half_upgraded(down, old, nodes)
-    assert upgrades.is_half_upgraded(down, replace(old, version="0.3.0"), nodes)
+@pytest.mark.parametrize(
+    ("installed", "reported", "leaders", "is_repaired"),
+    [
+        ("0.2.0", "0.2.0", "0.2.0", False),
+        ("0.2.0", "0.2.0", "0.3.1", False),
+        ("0.3.0", "0.2.0", "0.3.0", True),
+        ("0.3.0", "0.3.0", "0.2.0", True),
+        ("0.3.1", "0.3.1", "0.3.1+gab", True),
+    ],
+)
+def test_only_a_node_that_an_upgrade_broke_is_repaired(
+    installed: str, reported: str, leaders: str, is_repaired: bool
+) -> None:
+    nodes = [node("a", up=False, version=reported), node("b", "leader", version=leaders)]
+    assert upgrades.is_half_upgraded(nodes[0], installed, nodes, "0.3.1") == is_repaired
 
 
 def test_lost_manager_and_running_move_hold_up_an_upgrade() -> None:
@@ -163,12 +187,19 @@ def test_lost_manager_and_running_move_hold_up_an_upgrade() -> None:
     assert move.startswith("The move of db hasn't ended")
 
 
-def test_upgrade_waits_only_for_replicas_that_ran_before() -> None:
-    def tasks(*states: api.TaskState.ValueType) -> list[api.Task]:
-        fields = {"service_name": "web", "desired_state": api.TASK_STATE_RUNNING}
-        statuses = (api.TaskStatus(state=state) for state in states)
-        return [api.Task(slot=n, status=status, **fields) for n, status in enumerate(statuses, 1)]
+def tasks(*states: str) -> list[api.Task]:
+    fields = {"service_name": "web", "desired_state": api.TASK_STATE_RUNNING}
+    statuses = enumerate(({"state": f"TASK_STATE_{state}"} for state in states), 1)
+    return [api.Task(id=str(n), slot=n, status=status, **fields) for n, status in statuses]
 
-    runs, starts = api.TASK_STATE_RUNNING, api.TASK_STATE_STARTING
-    before, now = tasks(runs, runs, starts, runs), tasks(runs, starts, starts)
-    assert upgrades.list_missing_tasks(before, now) == ["web.2"]
+
+def test_upgrade_waits_only_for_replicas_that_ran_before() -> None:
+    before = tasks("RUNNING", "RUNNING", "STARTING", "RUNNING")
+    assert upgrades.list_missing_tasks(before, tasks("RUNNING", "STARTING", "STARTING")) == [
+        "web.2"
+    ]
+
+
+def test_only_a_steady_replicas_failure_stops_an_upgrade() -> None:
+    before = tasks("FAILED") + tasks("RUNNING", "RUNNING", "RUNNING")
+    assert upgrades.list_broken_tasks(before, tasks("FAILED", "FAILED", "SHUTDOWN")) == ["web.2"]
