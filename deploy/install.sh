@@ -168,12 +168,14 @@ make_environment() {
     sync -f "$root$venv"
 }
 
-# Let /opt/swarm lead to this build, and remove the others. In 0.2.0, /opt/swarm itself was the build.
+# Let /opt/swarm lead to this build, and remove older ones. In 0.2.0, /opt/swarm itself was the build.
+# The previous build stays, because a swarmctl may still run from it.
 replace_old_builds() {
-    [ -n "$build" ] || return 0
+    previous=$(basename "$(readlink "$root/opt/swarm")")
+    if [ -z "$build" ] || [ "$build" = "$previous" ]; then return; fi
     [ -L "$root/opt/swarm" ] || [ ! -e "$root/opt/swarm/pyvenv.cfg" ] || rm -rf "$root/opt/swarm"
     ln -sfT "swarm-builds/$build" "$root/opt/swarm"
-    find "$root/opt/swarm-builds" -mindepth 1 -maxdepth 1 ! -name "$build" -exec rm -rf {} +
+    find "$root/opt/swarm-builds" -mindepth 1 -maxdepth 1 ! -name "$build" ! -name "$previous" -exec rm -rf {} +
 }
 
 make_user() {

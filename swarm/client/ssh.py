@@ -7,6 +7,7 @@ each machine, which all its scripts and tunnels share. See ControlMaster in ssh_
 from __future__ import annotations
 
 import atexit
+import math
 import os
 import re
 import shlex
@@ -56,7 +57,7 @@ _WRAPPER = f"""echo; echo {_MARK}
 _PROBLEM_BY_WORDS = {
     "Session open refused": "The SSH server refuses a session. Set its MaxSessions to 3 or more.",
     "have a tty": "Can't become root. Log in as root, or remove sudo's setting requiretty.",
-    "Unmatched": "The login shell isn't supported. Use a login with bash, zsh or fish.",
+    "Undefined variable": "The login shell isn't supported. Use a login with bash, zsh or fish.",
     "sudo": "Can't become root. Log in as root, or allow sudo without a password.",
     "": "Can't run a command.",
 }
@@ -137,6 +138,7 @@ class SshConnection:
         return self._master
 
     def close(self) -> None:
+        self._failure, self._retry_at = "The connection was closed.", math.inf
         if self._master is not None:
             self._master.close()
         if self._folder:
@@ -165,7 +167,11 @@ class SshConnection:
                 f"The SSH server of {self.address.host} forbids tunnels. Set `AllowTcpForwarding "
                 "local` in its sshd_config, and check the options of your key."
             )
-        return "Check that swarmd runs there as a manager." if "connect failed" in said else ""
+        return (
+            "Check that swarmd runs there as an unlocked manager."
+            if "connect failed" in said
+            else ""
+        )
 
     def run(self, script: str, stdin: bytes, report: Callable[[str], None]) -> list[str]:
         """Run a shell script as root, and return the lines of its stdout and stderr.

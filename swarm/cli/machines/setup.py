@@ -31,7 +31,7 @@ from swarm.cli.network.doctor import describe_fault
 from swarm.cli.node.update import change_node
 from swarm.cli.output.tables import tabulate
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
-from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client import Client, SwarmError
 from swarm.client.endpoints import parse_ssh_address
 from swarm.client.machines import admission, software
 from swarm.client.machines.addresses import check_address_flag, choose_addresses
@@ -158,6 +158,7 @@ class _Setup:
         self._role_by_address = dict(zip(map(parse_ssh_address, hosts), roles, strict=True))
         if len(self._role_by_address) < len(hosts):
             raise CliError("You have named the same machine twice. Name it once.")
+        self._own_node_ids: list[str] = []
         self._fleet = Fleet()
         self.machines, self._problems = self._fleet.survey(self._role_by_address)
         self._newcomers = [one for one in self.machines if not one.survey.cluster_id]
@@ -179,6 +180,7 @@ class _Setup:
         if first.survey.role != "manager":
             return ""
         try:
+            self._own_node_ids = first.run_swarmctl("node", "ls", "--quiet")
             labelled = first.run_swarmctl(*list_names, f"--filter=node.label={SSH_LABEL}")
             strangers = set(first.run_swarmctl(*list_names)) - {one.name for one in self.machines}
         except SwarmError as error:
@@ -190,12 +192,13 @@ class _Setup:
         """Choose the addresses. Raise CliError with all reasons why machines can't join."""
         twins = list(admission.find_twins({str(one.address): one.survey for one in self.machines}))
         problems = self._problems + twins
+        node_ids = [view.node.id for view in nodes] or self._own_node_ids
         for machine in self.machines:
             if machine in self._newcomers:
                 ports = self._list_ports(machine)
                 found = admission.check_newcomer(machine.survey, ports, [v.node for v in nodes])
             else:
-                found = admission.check_member(machine.survey, cluster_id)
+                found = admission.check_member(machine.survey, cluster_id, node_ids)
             problems += (f"{machine.name}: {problem}" for problem in found)
         members = [
             m.survey for m in self.machines if cluster_id and m.survey.cluster_id == cluster_id
@@ -267,8 +270,7 @@ class _Setup:
 
     def _repeat_flags(self, machine: Machine, names: Sequence[str]) -> list[str]:
         """Return those of the named flags that the user has given, for a command on the machine."""
-        # The user's own --advertise-addr comes later, and overrides this one.
-        flags = [f"--advertise-addr={self._ip_by_machine[machine]}"]
+        flags: list[str] = []
         for option in self._ctx.command.params:
             if option.name in names and was_given(self._ctx, option.name):
                 given = self._ctx.params[option.name]
@@ -276,7 +278,8 @@ class _Setup:
                 flags += (
                     f"{option.opts[0]}={v}{unit}" for v in (given if option.multiple else [given])
                 )
-        return flags
+        # This overrides an interface that the user has named, because we have tested this address.
+        return [*flags, f"--advertise-addr={self._ip_by_machine[machine]}"]
 
     def join_and_check(self) -> None:
         for machine in self.machines:
@@ -292,10 +295,7 @@ class _Setup:
             flags = self._repeat_flags(machine, (*_ADDRESS_PARAMETERS, "availability"))
             machine.join_cluster(token, tokens.join_addresses, flags)
         node_id = machine.survey.node_id
-        try:
-            label_node(self._session, machine)
-        except NotFoundError:
-            raise CliError("It was removed. Run `swarmctl leave --force` on it.") from None
+        label_node(self._session, machine)
         wait_for(
             machine, lambda: "" if is_up(client.nodes.get(node_id)) else "the node to be ready"
         )

@@ -23,9 +23,9 @@ from swarm.cli.machines.fleet import UNCHANGED, Fleet, stop_at, wait_for
 from swarm.cli.machines.setup import label_node, require_admin
 from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.plan import EXIT_CHANGES
-from swarm.client import SwarmError
+from swarm.client import InvalidTokenError, SwarmError
 from swarm.client.contexts import find_managers
-from swarm.client.endpoints import parse_ssh_address, user_config_dir
+from swarm.client.endpoints import SshAddress, parse_ssh_address, user_config_dir
 from swarm.client.machines import admission, software, upgrades
 from swarm.client.machines.machine import SSH_LABEL, Machine, Target
 from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_of
@@ -114,8 +114,8 @@ class _Upgrade:
         """
         try:
             self._client.nodes.list()
-        except SwarmError:
-            if not (may_repair and self._repair_managers()):
+        except SwarmError as error:
+            if isinstance(error, InvalidTokenError) or not (may_repair and self._repair_managers()):
                 raise
         require_admin(self._session)
 
@@ -128,8 +128,10 @@ class _Upgrade:
         for machine in stopped:
             stop_at(list(self._check_version(machine.name, machine.survey.version)), UNCHANGED)
         key = read_unlock_key() if any(one.survey.has_lock for one in stopped) else ""
-        problems = self._fleet.run(stopped, lambda one: one.install(unlock_key=key))
-        stop_at(problems, "Repair that, and run this command again.")
+        for machine in stopped:
+            print_warnings([f"No manager answers, so {machine.name} is repaired without a backup."])
+            problems = self._fleet.run([machine], lambda one: one.install(unlock_key=key))
+            stop_at(problems, "Repair that, and run this command again.")
         return bool(stopped)
 
     def find_machines(self) -> list[api.NodeView]:
@@ -168,10 +170,10 @@ class _Upgrade:
             elif (first := found.setdefault(machine.survey.node_id, machine)) is not machine:
                 problems.append(f"{first.address} and {machine.address} are the same node.")
         expected = [
-            (parse_ssh_address(label), view)
+            (_parse_label(view), view)
             for view in sorted(nodes, key=name_of)
             if view.node.id not in found and (is_outdated(view, self.version) or not is_up(view))
-            if (label := view.node.spec.annotations.labels.get(SSH_LABEL))
+            if SSH_LABEL in view.node.spec.annotations.labels
         ]
         machines, failed = self._fleet.survey(dict(expected))
         self._failed_logins += failed
@@ -273,12 +275,20 @@ class _Upgrade:
         now = (view.task for view in client.tasks.list(node_ids=[old.node.id]))
         if broken := join_names(upgrades.list_broken_tasks(before, now)):
             raise CliError(
-                f"{broken} failed after the restart. See `swarmctl node ps {machine.name}`."
+                f"{broken} failed after the restart. See `swarmctl node ps {machine.name}`. "
+                "Make sure that this version isn't the cause, because the next run continues."
             )
 
     def print_node(self, view: api.NodeView, status: str) -> None:
         change = f"{version_of(view)} -> {self.version}"
         click.echo(f"{name_of(view):<{self._name_width}}   {change}   {status}")
+
+
+def _parse_label(view: api.NodeView) -> SshAddress:
+    try:
+        return parse_ssh_address(view.node.spec.annotations.labels[SSH_LABEL])
+    except SwarmError as error:
+        raise CliError(f"{name_of(view)}: Its label {SSH_LABEL} has an {error.message}") from None
 
 
 def _describe_stop(waiting: Sequence[api.NodeView]) -> str:

@@ -70,13 +70,15 @@ def check_newcomer(
         )
 
 
-def check_member(survey: Survey, cluster_id: str) -> Iterator[str]:
+def check_member(survey: Survey, cluster_id: str, node_ids: Sequence[str]) -> Iterator[str]:
     """Yield the reasons why a machine that has joined before isn't a node of this cluster."""
     if survey.cluster_id != cluster_id:
         yield (
             "It belongs to another cluster. To grow that one, use `swarmctl node add`. To reuse "
             "the machine, first remove it from that cluster, and run `swarmctl leave` on it."
         )
+    elif survey.node_id not in node_ids:
+        yield "It was removed from the cluster. Run `swarmctl leave --force` on it."
     elif not survey.is_running:
         yield "It has joined, but its swarmd doesn't run. Run `systemctl start swarmd` there."
 

@@ -160,6 +160,7 @@ class Machine:
         return [target for target in targets if target.to_argument() in lines]
 
     def _run(self, script: str, *arguments: str, stdin: bytes = b"") -> list[str]:
+        self.connect()  # The connection may have been dropped while other machines worked.
         return self._connection.run(_to_script(script, *arguments), stdin, self._report_long_step)
 
     def _report_long_step(self, line: str) -> None:

@@ -4,6 +4,7 @@ listen PROTOCOL,HOST,PORT...    answer on those of these ports that are free, un
 dial PROTOCOL,HOST,PORT...      print the arguments whose ports don't answer
 """
 
+import select
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +13,7 @@ from threading import Thread
 
 _ATTEMPTS = 3
 _TIMEOUT_S = 2.0
+_LISTEN_S_MAX = 180  # if the laptop loses its network, stdin stays open for hours
 _PARALLEL_DIALS = 64
 
 
@@ -64,7 +66,7 @@ def main(verb: str, *targets: str) -> None:
         with suppress(OSError):
             _listen(target)
     print("ready", flush=True)  # noqa: T201
-    sys.stdin.read()
+    select.select([sys.stdin], [], [], _LISTEN_S_MAX)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,8 @@
 # Describe this machine as lines of KEY=VALUE for survey.py, and change nothing.
 # $1 is the text of deploy/python. A minimal Debian has neither Python nor `ip`.
 set +e
-exec 2>/dev/null
+# Release the install lock, for which machine.py has only waited.
+exec 2>/dev/null 9<&-
 
 has() { command -v "$1" >/dev/null; }
 read_setting() { sed -n "s/^ *$1 *= *[\"']\([^\"']*\).*/\1/p" /etc/swarm/swarmd.toml | grep .; }
@@ -34,7 +35,7 @@ echo "advertise_addr=$(read_setting 'advertise[-_]addr')"
 echo "version=$(/usr/local/bin/swarmctl --version | sed 's/.* //')"
 echo "node_address=$(swarmctl info --format '{{.Swarm.NodeAddr}}')"
 if swarmctl version >/dev/null; then echo running=yes; fi
-df -Pk /opt /var/lib "$state_dir" | awk 'NR > 1 { print "free_kib=" $4 }'
+timeout 60 df -Pk /opt /var/lib "$state_dir" | awk 'NR > 1 { print "free_kib=" $4 }'
 
 if has ip; then
     ip -o addr show up scope global | awk '{ print "address=" $4, $2 }'

@@ -121,5 +121,5 @@ def test_machine_upgrades_from_a_checkout_to_two_releases(checkout: Path, tmp_pa
         (installed,) = venv.glob("lib/*/site-packages/swarm*.dist-info")
         assert installed.name == f"swarm_cluster-{version}.dist-info"
         assert not (installed.parent / "swarm/old.py").exists()
-        (build,) = tmp_path.glob("root/opt/swarm-builds/*")
-        assert (venv / "bin/swarmd").read_text().startswith(f"#!/opt/swarm-builds/{build.name}/")
+        assert len(list(tmp_path.glob("root/opt/swarm-builds/*"))) == 2
+        assert (venv / "bin/swarmd").read_text().startswith(f"#!/opt/{venv.readlink()}/")
