@@ -240,6 +240,7 @@ start_in_background() {
         while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done
     fi
     say "Starting swarmd in the background. Its log is /var/log/swarmd.log"
+    say "Warning: Without systemd, swarmd doesn't start after a reboot. Add it to your init system."
     command_line=$(sed -n 's/^ExecStart=//p' /usr/local/lib/systemd/system/swarmd.service)
     old_lines=$(grep -cs "" /var/log/swarmd.log || true)
     # shellcheck disable=SC2086

@@ -77,7 +77,8 @@ rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" "$root/usr/loc
     "$root/usr/local/lib/sysusers.d/swarm.conf" \
     "$root/usr/local/share/bash-completion/completions/swarmctl" \
     "$root/usr/local/share/zsh/site-functions/_swarmctl" \
-    "$root/usr/local/share/fish/vendor_completions.d/swarmctl.fish" "$root/run/swarm-changed"
+    "$root/usr/local/share/fish/vendor_completions.d/swarmctl.fish" \
+    "$root/run/swarm-changed" "$root/run/swarm-install.lock"
 rm -rf "$root/opt/swarm" "$root/opt/swarm-builds"
 if [ $purge = yes ]; then
     rm -rf "$root/etc/swarm" "$root/run/swarm" "$root/var/log/swarmd.log"
@@ -92,4 +93,9 @@ if [ $purge = yes ]; then
 fi
 if [ -z "$root" ] && [ -d /run/systemd/system ]; then
     systemctl daemon-reload
+fi
+if [ $purge = yes ]; then
+    echo "Removed swarm with its settings and data. System packages stay installed."
+else
+    echo "Removed swarm. Its settings and data stay in /etc/swarm and /var/lib/swarm."
 fi

@@ -33,7 +33,7 @@ from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import join_names, truncate_id
 
 _CHUNK_BYTES = 256 << 10
-no_images_flag = docker_bool_option("--no-images", help="Leave out the images")
+no_images_flag = docker_bool_option("--no-images", help="Leave out the backup's images")
 
 cluster = DockerGroup(
     "cluster",

@@ -110,7 +110,8 @@ address_flags = option_group(
     help="Initialize a swarm",
     epilog="Without an address, this machine becomes the first manager. With addresses, swarm is "
     "installed on those machines through SSH. The first three become managers, or only the first "
-    "if there are fewer. --allow and --plan need addresses.",
+    "if there are fewer. --allow and --plan need addresses, as in `swarmctl init --plan "
+    "ssh://root@n1 ssh://root@n2 ssh://root@n3`.",
     unsupported=_UNSUPPORTED_SETTINGS,
 )
 @click.option(

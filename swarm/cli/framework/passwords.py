@@ -18,6 +18,8 @@ def read_password(path: str | None, noun: str, *, confirm: bool) -> str:
     if path is None:
         if not sys.stdin.isatty():
             raise CliError(f"The {noun} can't be typed here. Give it with --{noun}-file.")
+        if confirm:
+            click.echo(f"Keep the {noun} that you type now. A restore needs it.", err=True)
         prompt = f"{noun.capitalize()} of the backup"
         answer: str = click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
         return answer

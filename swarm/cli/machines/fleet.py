@@ -13,7 +13,7 @@ from threading import Lock
 
 import click
 
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import EXIT_INTERRUPTED, CliError, print_warnings
 from swarm.cli.output.progress import ProgressDisplay
 from swarm.client import SwarmError
 from swarm.client.endpoints import SshAddress
@@ -34,6 +34,7 @@ class Fleet:
         width = shutil.get_terminal_size().columns
         self._display = ProgressDisplay(sys.stderr, tty=sys.stderr.isatty(), width=width)
         self._line_by_machine: dict[Machine, str] = {}
+        self._names_by_warning = defaultdict[str, list[str]](list)
         self._lock = Lock()
         click.get_current_context().call_on_close(close_connections)
 
@@ -67,10 +68,27 @@ class Fleet:
 
         threads = ThreadPoolExecutor(_PARALLEL_MACHINES)
         try:
-            return [problem for problem in threads.map(attempt, machines) if problem]
+            problems = [problem for problem in threads.map(attempt, machines) if problem]
+        except KeyboardInterrupt:
+            advice = "Machines finish the step that they have begun. The next run continues."
+            self._display = ProgressDisplay(sys.stderr, tty=False, quiet=True)
+            raise CliError(f"\nInterrupted. {advice}", EXIT_INTERRUPTED) from None
         finally:
             # After Ctrl-C, the running steps end when the command closes its connections.
             threads.shutdown(wait=False, cancel_futures=True)
+        warnings = self._names_by_warning
+        print_warnings(f"{join_names(sorted(names))}: {text}" for text, names in warnings.items())
+        warnings.clear()
+        return problems
+
+    def install(self, machines: Iterable[Machine], *flags: str) -> list[str]:
+        """Run install.sh, and return the errors."""
+        return self.run(machines, lambda one: self.warn(one, one.install(*flags)))
+
+    def warn(self, machine: Machine, warnings: Iterable[str]) -> None:
+        """Note a step's warnings. `run` prints each once, when all machines are done."""
+        for warning in warnings:
+            self._names_by_warning[warning].append(machine.name)
 
     def test_ports(
         self, own: Mapping[Machine, Sequence[Target]], others: Sequence[Target] = ()
@@ -95,7 +113,7 @@ class Fleet:
     def _show(self, machine: Machine, activity: str) -> None:
         with self._lock:
             self._line_by_machine[machine] = activity and f"{machine.name}: {activity}"
-            self._display.update_lines(list(filter(None, self._line_by_machine.values())))
+            self._display.update_lines(sorted(filter(None, self._line_by_machine.values())))
 
 
 def stop_at(problems: Sequence[str], advice: str) -> None:

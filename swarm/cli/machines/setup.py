@@ -6,7 +6,6 @@ Neither keeps a record. Each run looks at the machines, and does what is missing
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
@@ -87,7 +86,7 @@ def init_machines(ctx: click.Context, machines: Sequence[str]) -> int:
     "--role",
     type=STRING,
     default="worker",
-    help='Role of the nodes ("worker", "manager") (default "worker")',
+    help='Role of the nodes ("worker", "manager")',
 )
 @click.argument("machines", metavar="ssh://USER@HOST", nargs=-1, required=True)
 @click.pass_context
@@ -238,7 +237,7 @@ class _Setup:
     def install(self, nodes: Sequence[api.NodeView]) -> None:
         """Start swarmd on the new machines, and test their ways to each other and to `nodes`."""
         flags = ("--allow", ",".join(self._allowed)) if self._allowed else ()
-        stop_at(self._fleet.run(self._newcomers, lambda one: one.install(*flags)), _AGAIN)
+        stop_at(self._fleet.install(self._newcomers, *flags), _AGAIN)
         own = {
             one: [
                 Target(one.name, self._ip_by_machine[one], port) for port in self._list_ports(one)
@@ -284,7 +283,8 @@ class _Setup:
     def join_and_check(self) -> None:
         for machine in self.machines:
             stop_at(self._fleet.run([machine], self._join), _AGAIN)
-        stop_at(self._check_machines() + self._find_network_faults(), _AGAIN)
+        problems = self._fleet.run(self.machines, self._check_machine)
+        stop_at(problems + self._find_network_faults(), _AGAIN)
         self._print_table(dict.fromkeys(self.machines, "ready"))
 
     def _join(self, machine: Machine) -> None:
@@ -302,32 +302,20 @@ class _Setup:
         if client.nodes.get(node_id).HasField("manager"):
             access.remember_manager(self._session, machine)
 
-    def _check_machines(self) -> list[str]:
-        """Print each warning about the nodes once, and return their problems."""
-        names_by_warning = defaultdict[str, list[str]](list)
-
-        def check(machine: Machine) -> None:
-            warnings, problems = machine.check()
-            node = self._session.client.nodes.get(machine.survey.node_id).node
-            if missing := missing_access(self._allowed, node.description.engine.allowed):
-                problems.append(
-                    f"It keeps its settings, which don't allow {missing}. Set `allow` in "
-                    "/etc/swarm/swarmd.toml, and run `systemctl reload swarmd`."
-                )
-            if (role := NODE_ROLE.name_of(node.spec.role)) != self._role_by_address[
-                machine.address
-            ]:
-                warnings.append(
-                    f"It stays a {role}. Change that with `swarmctl node update --role`."
-                )
-            for warning in warnings:
-                names_by_warning[warning].append(machine.name)
-            if problems:
-                raise CliError(" ".join(problems))
-
-        problems = self._fleet.run(self.machines, check)
-        print_warnings(f"{join_names(sorted(n))}: {text}" for text, n in names_by_warning.items())
-        return problems
+    def _check_machine(self, machine: Machine) -> None:
+        warnings, problems = machine.check()
+        node = self._session.client.nodes.get(machine.survey.node_id).node
+        if missing := missing_access(self._allowed, node.description.engine.allowed):
+            problems.append(
+                f"It keeps its settings, which don't allow {missing}. Set `allow` in "
+                "/etc/swarm/swarmd.toml, and run `systemctl reload swarmd`."
+            )
+        role = NODE_ROLE.name_of(node.spec.role)
+        if role != self._role_by_address[machine.address]:
+            warnings.append(f"It stays a {role}. Change that with `swarmctl node update --role`.")
+        self._fleet.warn(machine, warnings)
+        if problems:
+            raise CliError(" ".join(problems))
 
     def _find_network_faults(self) -> list[str]:
         """Return the lines of `network doctor` that name one of the machines."""

@@ -62,12 +62,15 @@ def upgrade(
         for view in nodes:
             steps.print_node(view, "planned")
     elif nodes:
+        names = join_names([name_of(view) for view in nodes])
+        click.echo(
+            f"Backing up the cluster, and then upgrading {names} to {steps.version}", err=True
+        )
         unlock_key = _ask_for_unlock_key(session)
         password = read_password(password_file, "password", confirm=True)
         folder = user_config_dir(session.environment) / "backups"
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         path = folder / f"{time.strftime('%Y%m%d-%H%M%S')}-before-{steps.version}.backup"
-        click.echo("Backing up the cluster", err=True)
         save_backup(session.client, path, password, without_images=no_images)
         steps.prepare_nodes()
         steps.switch_nodes(unlock_key)
@@ -234,9 +237,7 @@ class _Upgrade:
         machines = self._machine_by_node_id.values()
         for machine in machines:
             label_node(self._session, machine)
-        warnings: list[str] = []
-        problems = self._fleet.run(machines, lambda one: warnings.extend(one.install("--prepare")))
-        print_warnings(sorted(warnings))
+        problems = self._fleet.install(machines, "--prepare")
         stop_at(problems, "No node was restarted. Fix that, and run this command again.")
 
     def switch_nodes(self, unlock_key: str) -> None:

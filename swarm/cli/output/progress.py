@@ -92,7 +92,8 @@ class ProgressDisplay:
 
     def update_lines(self, lines: Sequence[str]) -> None:
         """Replace the displayed progress with these lines."""
-        self._show([line[: self._width if self._tty else _UNLIMITED_WIDTH] for line in lines])
+        width = self._width if self._tty else _UNLIMITED_WIDTH
+        self._show([_one_line(line, width) for line in lines])
 
     def _show(self, lines: list[str]) -> None:
         if lines != self._shown and not self._quiet:

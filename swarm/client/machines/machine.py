@@ -96,16 +96,14 @@ class Machine:
 
     def install(self, *flags: str, unlock_key: str = "") -> list[str]:
         """Run install.sh with our software, unlock the node, and return the warnings."""
-        self.report("Sending the software")
+        self.report("Running the installer")
         stdin = f"{unlock_key}\n".encode() + software.pack_release()
         try:
             lines = self._run(_INSTALL, *flags, stdin=stdin)
         except ScriptError as error:
             # If the script explains its failure, leave out the steps that have worked.
             raise SwarmError(error.message.rpartition("    install.sh: ")[2]) from None
-        return [
-            one.replace("Warning", self.name, 1) for one in lines if one.startswith("Warning: ")
-        ]
+        return [one.removeprefix("Warning: ") for one in lines if one.startswith("Warning: ")]
 
     def create_cluster(self, flags: Sequence[str]) -> None:
         """Run `swarmctl init`, and label the node in the same step."""
