@@ -6,6 +6,7 @@ all its processes. This needs root.
 A machine's file system is a writable overlay on the real one, so it has the system and our code. It
 has empty folders in the place of /tmp, /var/tmp and examples/. So it sees neither a test's
 `tmp_path` nor another machine's files, unless the test passes `shared` or calls `copy_folder`.
+A machine can also start from another system's folder. It then has none of our code.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from swarm.local.tasks import identity_of
@@ -38,7 +39,7 @@ _INIT = """
 set -e
 mount -t tmpfs none {upper}
 mkdir {upper}/files {upper}/work
-mount -t overlay -o lowerdir=/,upperdir={upper}/files,workdir={upper}/work host {root}
+mount -t overlay -o lowerdir={system},upperdir={upper}/files,workdir={upper}/work host {root}
 mkdir {root}/var/lib/swarm
 mount --bind {state} {root}/var/lib/swarm
 hide() {{
@@ -56,7 +57,7 @@ for path in {needed}; do
     layers=lowerdir=$path,upperdir={upper}/more$number/files,workdir={upper}/more$number/work
     mount -t overlay -o $layers more {root}$path
 done
-hide {examples} 755
+[ ! -d {root}{examples} ] || hide {examples} 755
 for path in {shared}; do mkdir -p {root}$path; mount --bind $path {root}$path; done
 mount -t proc proc {root}/proc
 mount --rbind /sys {root}/sys
@@ -78,8 +79,10 @@ wait
 
 
 class Machine:
-    def __init__(self, folder: Path, name: str, address: str, shared: Sequence[Path]) -> None:
-        self.name, self.address = name, address
+    def __init__(
+        self, folder: Path, name: str, address: str, shared: Sequence[Path], system: Path | None
+    ) -> None:
+        self.name, self.address, self.system = name, address, system
         self._folder = folder / name
         # This folder is the machine's /var/lib/swarm. It stays when the power is cut.
         self.state = self._folder / "state"
@@ -88,7 +91,8 @@ class Machine:
             (self._folder / part).mkdir(parents=True, exist_ok=True)
         script = _INIT.format(
             name=name,
-            needed=_NEEDED,
+            system=system or "/",
+            needed="" if system else _NEEDED,
             temporary=_TEMPORARY,
             examples=EXAMPLES,
             shared=shlex.join(map(str, shared)),
@@ -161,9 +165,12 @@ class Machines:
     """Hosts with addresses from 10.77.0.1 up, on a switch in its own network namespace.
 
     All hosts can read and write the real machine's folders in `shared`, as if on a file server.
+    `systems` maps a host's name to the folder that it starts from, in the place of the real system.
     """
 
-    def __init__(self, names: Sequence[str], shared: Sequence[Path] = ()) -> None:
+    def __init__(
+        self, names: Sequence[str], shared: Sequence[Path] = (), systems: Mapping[str, Path] = {}
+    ) -> None:
         require(*OCI, "curl", "ps")
         self._scratch = tempfile.TemporaryDirectory(
             prefix="swarm-hosts-", dir=_find_scratch_folder()
@@ -181,7 +188,8 @@ class Machines:
         self.all: dict[str, Machine] = {}
         try:
             for number, name in enumerate(names, 1):
-                self.all[name] = Machine(self.folder, name, f"10.77.0.{number}", shared)
+                address = f"10.77.0.{number}"
+                self.all[name] = Machine(self.folder, name, address, shared, systems.get(name))
                 self._plug_in(self.all[name], number)
             known = "".join(f"{machine.address} {machine.name}\n" for machine in self.all.values())
             for machine in self.all.values():
@@ -194,7 +202,7 @@ class Machines:
         """Cut a host's power and start it again. Only its /var/lib/swarm survives."""
         old = self.all[name]
         old.close()
-        self.all[name] = Machine(self.folder, name, old.address, self._shared)
+        self.all[name] = Machine(self.folder, name, old.address, self._shared, old.system)
         self._plug_in(self.all[name], list(self.all).index(name) + 1)
         return self.all[name]
 

@@ -1,0 +1,1 @@
+"""Machines that a laptop reaches with SSH."""

@@ -1,0 +1,131 @@
+"""Minimal Debian machines with a real sshd, and a laptop that has only ssh and our wheel.
+
+The user anna works on the laptop. She can log in to each machine as root, or as anna with sudo.
+The machines have none of our code. Their apt and pip install from a folder.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Generator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from tests.support.machines import Machine, Machines
+from tests.support.needs import require
+from tests.support.paths import ROOT
+from tests.support.ssh.releases import NEXT, OLD, build_old_release, build_wheel
+from tests.support.upgrades.old_release import unpack_old_release
+
+_CACHE = Path("/var/cache/swarm-ssh")
+_MAKE_SYSTEMS = Path(__file__).with_name("make-systems")
+_ADD_ANNA = "useradd --create-home --shell /bin/bash --password '*' anna"
+_AS_ANNA = (
+    *("setpriv", "--reuid=anna", "--regid=anna", "--init-groups", "env", "-iC", "/home/anna"),
+    *("HOME=/home/anna", "USER=anna", "LANG=C.UTF-8", "PATH=/usr/local/bin:/usr/bin:/bin"),
+)
+_START_SSHD = f"""
+{_ADD_ANNA}
+mkdir -p /etc/sudoers.d /run/sshd
+echo 'anna ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/anna
+echo 'AuthorizedKeysFile /etc/ssh/anna.pub' >/etc/ssh/sshd_config.d/anna.conf
+rm -f /etc/ssh/ssh_host_*
+ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
+/usr/sbin/sshd -E /var/log/sshd.log </dev/null >/dev/null 2>&1
+cat /etc/ssh/ssh_host_ed25519_key.pub
+"""
+INSTALL_OLD = f"/root/swarm_cluster-{OLD}/deploy/install.sh --wheel /root/swarm_cluster-{OLD}-*.whl"
+
+
+class Site:
+    """Machines that are ready for logins from the one named laptop."""
+
+    def __init__(self, machines: Machines) -> None:
+        self.nodes = dict(machines.all)
+        self.laptop = self.nodes.pop("laptop")
+        self.laptop.shell(_ADD_ANNA)
+        self.run("mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
+        key = self.laptop.path("/home/anna/.ssh/id_ed25519.pub")
+        for node in self.nodes.values():
+            shutil.copy(key, node.path("/etc/ssh/anna.pub"))
+            known = f"{node.name},{node.address} {node.shell(_START_SSHD)}"
+            self.laptop.run(*_AS_ANNA, "tee", "-a", ".ssh/known_hosts", stdin=known)
+
+    def __getitem__(self, name: str) -> Machine:
+        return self.nodes[name]
+
+    def command(self, script: str) -> list[str]:
+        """Return the command line that runs a script as anna on the laptop."""
+        return self.laptop.command(*_AS_ANNA, "bash", "-eo", "pipefail", "-c", script)
+
+    def run(self, script: str, *, exit_code: int = 0) -> str:
+        """Run a script as anna on the laptop, and return its stdout mixed with its stderr."""
+        print(time.strftime("%X"), "$", script, flush=True)
+        command = self.command(f"exec 2>&1; {script}")
+        done = subprocess.run(command, input="", stdout=subprocess.PIPE, text=True)
+        print(done.stdout, end="", flush=True)
+        assert done.returncode == exit_code, f"{script}\nexit {done.returncode}\n{done.stdout}"
+        return done.stdout
+
+    def install_swarmctl(self, version: str = NEXT, *, is_broken: bool = False) -> None:
+        """Install this checkout on the laptop as a release, and delete its wheel."""
+        build_wheel(self.laptop.path("/root"), version, is_broken=is_broken)
+        self.laptop.shell("""
+            /opt/swarmctl/bin/pip install -q --no-deps --force-reinstall /root/*.whl
+            rm /root/*.whl
+            ln -sf /opt/swarmctl/bin/swarmctl /usr/local/bin/""")
+
+    def create_old_cluster(self, managers: int = 3) -> None:
+        """Set up the previous release by hand on all nodes, and give anna an admin's context."""
+        nodes = list(self.nodes.values())
+        with tempfile.TemporaryDirectory() as folder:
+            build_old_release(Path(folder))
+            for node in nodes:
+                shutil.copytree(folder, node.path("/root"), dirs_exist_ok=True)
+        with ThreadPoolExecutor() as pool:
+            script = f"tar -C /root -xf /root/*.tar.gz; {INSTALL_OLD}"
+            list(pool.map(Machine.shell, nodes, [script] * len(nodes)))
+        first = nodes[0]
+        first.shell(f"{INSTALL_OLD} --init")
+        for number, node in enumerate(nodes[1:], 2):
+            role = "manager" if number <= managers else "worker"
+            token = first.shell(f"swarmctl join-token --quiet {role}").strip()
+            node.shell(f"{INSTALL_OLD} --join {token} {first.name}")
+        self.run(f"""ssh root@{first.name} swarmctl user create anna --role admin >token
+            swarmctl context create old --token-stdin <token
+            swarmctl context use old""")
+
+
+@contextmanager
+def start_site(*names: str, system: str = "prepared", bare: Sequence[str] = ()) -> Generator[Site]:
+    """Start the laptop and these machines. make-systems describes the systems."""
+    require("root", "debootstrap", "git", "rsync")
+    cache = _provide_systems()
+    systems = {name: cache / ("bare" if name in bare else system) for name in names}
+    systems["laptop"] = cache / "laptop"
+    with closing(Machines(list(systems), [cache / "packages"], systems)) as machines:
+        site = Site(machines)
+        site.install_swarmctl()
+        yield site
+
+
+def _provide_systems() -> Path:
+    """Return the folder that make-systems has filled. Changed inputs lead to a new folder."""
+    inputs = (_MAKE_SYSTEMS, "deploy/packages", "requirements.txt", "tools/wheel/requirements.txt")
+    recipe = b"".join((ROOT / path).read_bytes() for path in inputs) + OLD.encode()
+    folder = _CACHE / hashlib.sha256(recipe).hexdigest()[:12]
+    _CACHE.mkdir(mode=0o700, exist_ok=True)
+    with (_CACHE / "lock").open("w") as lock, tempfile.TemporaryDirectory() as old:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "done").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            subprocess.run([_MAKE_SYSTEMS, unpack_old_release(Path(old))], cwd=folder, check=True)
+            (folder / "done").touch()
+    return folder
