@@ -4,6 +4,8 @@ A page's commands are run as root on machines of their own: n1, unless the
 paragraph before a block says `On **n2**`. A block that can't be run has a comment with the reason
 right above it: `<!-- not tested: it needs a domain -->`. $TOKEN holds the last word that the block
 before printed, as a reader would paste it.
+
+A block that needs SSH belongs to the laptop, and extended/ssh/test_pages.py runs it.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ MOVING_PAGE = DOCS / "how-to" / "from-docker-swarm.md"
 BLOCK_TIMEOUT_S = 240.0
 _FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _PLACE = re.compile(r"On \*\*(n\d)\*\*")
+NEEDS_SSH = re.compile(r"^[^#\n]*(ssh://|cluster upgrade).*\n", re.MULTILINE)
 _NOT_RUN = re.compile(r"<!-- not tested: [^>]{10,} -->$")
 
 
@@ -53,6 +56,8 @@ def blocks_of(page: Path) -> list[Block]:
         before = text[: fence.start()].rstrip("\n").rpartition("\n\n")[2]
         place = _PLACE.search(before)
         machine = place[1] if place else "n1"
+        if NEEDS_SSH.search(code):
+            machine = "laptop"
         line = text.count("\n", 0, fence.start()) + 1
         found.append(Block(line, machine, code, not _NOT_RUN.search(before)))
     return found
@@ -111,7 +116,11 @@ def installed_machines(names: Sequence[str]) -> Machines:
     """
     made = Machines(names)
     made.all[names[0]].copy_folder(EXAMPLES)
+    ask = [sys.executable, ROOT / "deploy/environment.py", "--print-id"]
+    build = subprocess.check_output(ask, text=True).strip()
     for machine in made.all.values():
+        machine.run("mkdir", "-p", "/opt/swarm-builds")
+        machine.run("ln", "-s", sys.prefix, f"/opt/swarm-builds/{build}")
         machine.run("ln", "-s", sys.prefix, "/opt/swarm")
         machine.run("ln", "-s", str(ROOT), "/root/swarm")
         for name in ("swarmctl", "swarmd"):
@@ -121,7 +130,7 @@ def installed_machines(names: Sequence[str]) -> Machines:
 
 def run_page(page: Path) -> None:
     """Run a page's blocks on as many fresh machines as the page names."""
-    blocks = blocks_of(page)
+    blocks = [block for block in blocks_of(page) if block.machine != "laptop"]
     with closing(installed_machines(sorted({block.machine for block in blocks}))) as machines:
         run_blocks(blocks, machines)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.machines import Machines
-from tests.support.pages import ROOT, Shell, installed_machines
+from tests.support.pages import NEEDS_SSH, ROOT, Shell, installed_machines
 
 SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
 _PLACE = re.compile(r"# On (n\d)")
@@ -75,7 +75,7 @@ def test_examples_of_help_run_as_one_story(machines: Machines) -> None:
     shells = {name: Shell(machine) for name, machine in machines.all.items()}
     said = ""
     try:
-        for paragraph in _ENDLESS.sub("", SCRIPT.read_text()).split("\n\n"):
+        for paragraph in NEEDS_SSH.sub("", _ENDLESS.sub("", SCRIPT.read_text())).split("\n\n"):
             place = _PLACE.match(paragraph)
             token = (said.split() or [""])[-1]
             said = shells[place[1] if place else "n1"].run(paragraph, token)
