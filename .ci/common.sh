@@ -37,6 +37,8 @@ install_debian_packages() (
     chmod +x /usr/sbin/policy-rc.d
   fi
   apt-get install -y -qq -o Acquire::Retries=3 --no-install-recommends "${missing[@]}" >/dev/null
+  # An SSH server that only the tests need must not open this machine at its next boot.
+  [[ " ${missing[*]} " != *" openssh-server "* ]] || systemctl -q disable ssh
 )
 
 install_conda_packages() {

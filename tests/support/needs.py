@@ -47,12 +47,10 @@ def _system_python_has(module: str) -> Callable[[], bool]:
 
 # The gate doesn't install these.
 VM_NEEDS = {
-    "debootstrap": Need("debootstrap"),
     "dnsmasq": Need("dnsmasq-base"),
     "libvirtd": Need("libvirt-daemon-system"),
     "qemu-img": Need("qemu-utils"),
     "qemu-system-x86_64": Need("qemu-system-x86"),
-    "ssh": Need("openssh-client"),
 }
 NEEDS = {
     **VM_NEEDS,
@@ -66,6 +64,7 @@ NEEDS = {
     "etcd": Need("etcd-server"),
     "etcdctl": Need("etcd-client"),
     "curl": Need("curl"),
+    "debootstrap": Need("debootstrap"),
     "docker": Need("docker.io"),
     "docker-registry": Need("docker-registry"),
     "dockerd": Need("docker.io"),
@@ -106,6 +105,8 @@ NEEDS = {
     "sftp-server": Need("openssh-sftp-server", is_met=Path("/usr/lib/openssh/sftp-server").exists),
     "shellcheck": Need("shellcheck"),
     "skopeo": Need("skopeo"),
+    "ssh": Need("openssh-client"),
+    "sshd": Need("openssh-server", is_met=Path("/usr/sbin/sshd").exists),
     "systemd-analyze": Need("systemd"),
     "systemd-sysusers": Need("systemd"),
     "tc": Need("iproute2"),

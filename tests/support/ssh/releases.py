@@ -12,6 +12,8 @@ from tests.support.paths import ROOT
 from tests.support.upgrades.old_release import unpack_old_release
 
 OLD, NEXT = "0.2.0", "0.3.0"
+# This needs the files of `build_old_release` in /root.
+INSTALL_OLD = f"cd /root; tar -xf *.tar.gz; swarm_cluster-{OLD}/deploy/install.sh --wheel *.whl"
 CRASH = "This swarmd is broken on purpose."
 _SOURCES = ("swarm", "deploy", "tools", "pyproject.toml", "README.md", "requirements.txt")
 # This swarmd passes every check before the switch, because it fails only as a daemon.

@@ -8,23 +8,30 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import json
+import os
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.machines import Machine, Machines
 from tests.support.needs import require
 from tests.support.paths import ROOT
-from tests.support.ssh.releases import NEXT, OLD, build_old_release, build_wheel
+from tests.support.ssh.releases import INSTALL_OLD, NEXT, OLD, build_old_release, build_wheel
 from tests.support.upgrades.old_release import unpack_old_release
+from tests.support.waiting import until
 
 _CACHE = Path("/var/cache/swarm-ssh")
 _MAKE_SYSTEMS = Path(__file__).with_name("make-systems")
+# This limit only catches hangs. Several machines may be installing packages.
+_STEP_TIMEOUT_S = 600.0
 _ADD_ANNA = "useradd --create-home --shell /bin/bash --password '*' anna"
 _AS_ANNA = (
     *("setpriv", "--reuid=anna", "--regid=anna", "--init-groups", "env", "-iC", "/home/anna"),
@@ -40,7 +47,22 @@ ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
 /usr/sbin/sshd -E /var/log/sshd.log </dev/null >/dev/null 2>&1
 cat /etc/ssh/ssh_host_ed25519_key.pub
 """
-INSTALL_OLD = f"/root/swarm_cluster-{OLD}/deploy/install.sh --wheel /root/swarm_cluster-{OLD}-*.whl"
+LOG = "/var/log/swarmd.log"
+
+
+@dataclass(frozen=True)
+class Job:
+    """A command that runs in the background on the laptop."""
+
+    process: subprocess.Popen[bytes]
+    output: Path
+
+    def await_step(self, is_reached: Callable[[], object], saying: str) -> None:
+        until(lambda: self.process.poll() is not None or is_reached(), _STEP_TIMEOUT_S, saying)
+        assert self.process.poll() is None, f"It ended before {saying}:\n{self.output.read_text()}"
+
+    def await_output(self, text: str) -> None:
+        self.await_step(lambda: text in self.output.read_text(), f"it printed {text}")
 
 
 class Site:
@@ -73,6 +95,40 @@ class Site:
         assert done.returncode == exit_code, f"{script}\nexit {done.returncode}\n{done.stdout}"
         return done.stdout
 
+    @contextmanager
+    def running(self, script: str, stop: signal.Signals = signal.SIGINT) -> Generator[Job]:
+        """Run a command during the block. Then signal its process group, as Ctrl-C does."""
+        print(time.strftime("%X"), "$", script, "&", flush=True)
+        with tempfile.NamedTemporaryFile() as output:
+            command = self.command(f"exec setsid env --default-signal {script} 2>&1")
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output)
+            job = Job(process, Path(output.name))
+            try:
+                yield job
+            finally:
+                with suppress(FileNotFoundError):
+                    children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
+                    for child in children.read_text().split():
+                        os.killpg(int(child), stop)
+                process.wait()
+                print(job.output.read_text(), end="", flush=True)
+
+    def list_nodes(self, column: str) -> dict[str, str]:
+        """Return a column of `node ls` by hostname. No hostname may be listed twice."""
+        lines = subprocess.check_output(self.command("swarmctl node ls --format json")).splitlines()
+        values = {row["Hostname"]: row[column] for row in map(json.loads, lines)}
+        assert len(values) == len(lines), lines
+        return values
+
+    def find_leader(self) -> str:
+        def list_leaders() -> list[str]:
+            return [n for n, role in self.list_nodes("ManagerStatus").items() if role == "Leader"]
+
+        return until(list_leaders, saying="a leader")[0]
+
+    def await_ready_nodes(self) -> None:
+        until(lambda: set(self.list_nodes("Status").values()) == {"Ready"}, saying="all are ready")
+
     def install_swarmctl(self, version: str = NEXT, *, is_broken: bool = False) -> None:
         """Install this checkout on the laptop as a release, and delete its wheel."""
         build_wheel(self.laptop.path("/root"), version, is_broken=is_broken)
@@ -89,14 +145,13 @@ class Site:
             for node in nodes:
                 shutil.copytree(folder, node.path("/root"), dirs_exist_ok=True)
         with ThreadPoolExecutor() as pool:
-            script = f"tar -C /root -xf /root/*.tar.gz; {INSTALL_OLD}"
-            list(pool.map(Machine.shell, nodes, [script] * len(nodes)))
+            list(pool.map(Machine.shell, nodes, [INSTALL_OLD] * len(nodes)))
         first = nodes[0]
-        first.shell(f"{INSTALL_OLD} --init")
+        first.shell("swarmctl init")
         for number, node in enumerate(nodes[1:], 2):
             role = "manager" if number <= managers else "worker"
             token = first.shell(f"swarmctl join-token --quiet {role}").strip()
-            node.shell(f"{INSTALL_OLD} --join {token} {first.name}")
+            node.shell(f"swarmctl join --token {token} {first.name}")
         self.run(f"""ssh root@{first.name} swarmctl user create anna --role admin >token
             swarmctl context create old --token-stdin <token
             swarmctl context use old""")
@@ -112,20 +167,29 @@ def start_site(*names: str, system: str = "prepared", bare: Sequence[str] = ()) 
     with closing(Machines(list(systems), [cache / "packages"], systems)) as machines:
         site = Site(machines)
         site.install_swarmctl()
-        yield site
+        try:
+            yield site
+        except BaseException:
+            for name, node in site.nodes.items():
+                with suppress(OSError):
+                    lines = node.path(LOG).read_text().splitlines()
+                    lines = [line for line in lines if " audit " not in line]
+                    print(f"Log of {name}:", *lines[-40:], sep="\n")
+            raise
 
 
 def _provide_systems() -> Path:
-    """Return the folder that make-systems has filled. Changed inputs lead to a new folder."""
+    """Return the folder that make-systems has filled. It runs again if an input has changed."""
     inputs = (_MAKE_SYSTEMS, "deploy/packages", "requirements.txt", "tools/wheel/requirements.txt")
     recipe = b"".join((ROOT / path).read_bytes() for path in inputs) + OLD.encode()
-    folder = _CACHE / hashlib.sha256(recipe).hexdigest()[:12]
+    folder = _CACHE / "systems"
+    stamp = folder / hashlib.sha256(recipe).hexdigest()
     _CACHE.mkdir(mode=0o700, exist_ok=True)
     with (_CACHE / "lock").open("w") as lock, tempfile.TemporaryDirectory() as old:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (folder / "done").exists():
+        if not stamp.exists():
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
             subprocess.run([_MAKE_SYSTEMS, unpack_old_release(Path(old))], cwd=folder, check=True)
-            (folder / "done").touch()
+            stamp.touch()
     return folder

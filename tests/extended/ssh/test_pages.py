@@ -1,0 +1,42 @@
+"""The documentation's commands that need SSH work as they stand, in a terminal."""
+
+import shlex
+
+import pytest
+
+from tests.support.pages import DOCS, PAGES, blocks_of
+from tests.support.ssh.releases import NEXT
+from tests.support.ssh.site import Site, start_site
+
+TUTORIAL = DOCS / "start" / "three-machines.md"
+TYPE_PASSWORD = """for prompt in 'Password of' Repeat; do
+    until grep -qE "$prompt|^Script done" screen; do sleep 0.1; done
+    echo correct horse battery
+done"""
+
+
+def type_block(site: Site, block: str) -> None:
+    command = shlex.quote(f"stty cols 100; set -e; {block}")
+    site.run(f": >screen; TERM=xterm script -qfec {command} screen < <({TYPE_PASSWORD})")
+
+
+@pytest.mark.timeout(1200)
+def test_reader_creates_grows_and_upgrades_a_cluster() -> None:
+    commands = {
+        page: "".join(b.text for b in blocks_of(page) if b.is_run and b.machine == "laptop")
+        for page in PAGES
+    }
+    first_line = TUTORIAL.read_text().splitlines().index("## Run a service")
+    *uses, removal = (block.text for block in blocks_of(TUTORIAL) if block.line > first_line)
+    with start_site("n1", "n2", "n3", "n4") as site:
+        for block in (commands.pop(TUTORIAL), *uses, commands.pop(DOCS / "how-to/nodes.md")):
+            type_block(site, block)
+
+        site.install_swarmctl(f"{NEXT}+later")
+        type_block(site, commands.pop(DOCS / "how-to/upgrade.md"))
+        assert site.list_nodes("EngineVersion") == dict.fromkeys(site.nodes, f"{NEXT}+later")
+
+        for node in site.nodes.values():
+            node.shell(removal)
+            assert not any(node.path("/opt").glob("swarm*"))
+    assert not any(commands.values()), "Run the new commands here."

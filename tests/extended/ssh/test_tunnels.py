@@ -1,0 +1,66 @@
+"""A laptop that reaches only port 22 can use the whole cluster."""
+
+import asyncio
+
+import aiohttp
+import pytest
+
+from tests.support.namespaces import enter_network
+from tests.support.ssh.faults import drop_packets, find_processes
+from tests.support.ssh.site import Site, start_site
+from tests.support.waiting import WAIT_S, until
+
+pytestmark = pytest.mark.timeout(1200)
+
+DASHBOARD = "http://127.0.0.1:8377"
+
+
+async def watch_dashboard(text: str) -> None:
+    """Open a tab as a browser does, and wait until it is sent this text."""
+    async with (
+        asyncio.timeout(WAIT_S),
+        aiohttp.ClientSession() as http,
+        http.ws_connect(f"{DASHBOARD}/socket") as tab,
+    ):
+        await tab.send_json({"id": 0, "call": "Watch"})
+        while text not in await tab.receive_str():
+            pass
+
+
+def check_commands(site: Site, service: str) -> None:
+    """Create a service, and see it with `exec`, `service logs -f` and the running dashboard."""
+    flags = f"--name {service} --constraint node.hostname==n3 --update-monitor 1ms"
+    script = "echo started >/tmp/log; tail -f /tmp/log"
+    site.run(f"swarmctl service create -q {flags} swarm/demo sh -c '{script}'")
+    with site.running(f"swarmctl service logs -f {service}") as logs:
+        logs.await_output("started")
+        assert site.run(f"echo hello | swarmctl exec -i {service} tee -a /tmp/log") == "hello\n"
+        logs.await_output("hello")
+    with enter_network(site.laptop.init):
+        asyncio.run(watch_dashboard(service))
+
+
+def test_tunnels_work_and_survive_the_first_manager() -> None:
+    with start_site("n1", "n2", "n3") as site:
+        for node in site.nodes.values():
+            drop_packets(node, f"ip saddr {site.laptop.address} tcp dport != 22")
+        site.run("swarmctl init ssh://root@n1")
+        site.run("swarmctl node add --role manager ssh://root@n2 ssh://anna@n3")
+
+        with site.running("swarmctl ui --no-browser --read-only") as dashboard:
+            dashboard.await_output(DASHBOARD)
+            check_commands(site, "with-n1")
+            site.nodes.pop("n1").cut_power()
+            check_commands(site, "without-n1")
+        assert not find_processes(site.laptop, "^ssh")
+        assert not any(site.laptop.path("/tmp").glob("swarm-ssh-*"))
+
+        with site.running("swarmctl service logs -f with-n1") as logs:
+            logs.await_output("hello")
+            [swarmctl] = find_processes(site.laptop, "bin/swarmctl")
+            site.run(f"kill -KILL {swarmctl.split()[0]}")
+            until(lambda: not find_processes(site.laptop, "^ssh"), saying="ssh ends by itself")
+
+        for node in site.nodes.values():
+            node.shell("sed -i 's/^/no-port-forwarding /' /etc/ssh/anna.pub")
+        assert "AllowTcpForwarding" in site.run("swarmctl node ls", exit_code=1)

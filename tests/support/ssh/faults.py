@@ -1,0 +1,58 @@
+"""Stop, pause and block things on the machines of a site."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+
+from tests.support.machines import Machine
+from tests.support.ssh.site import LOG
+from tests.support.waiting import until
+
+SWARMD = "bin/swarmd --config"
+
+
+def find_processes(machine: Machine, pattern: str) -> list[str]:
+    """Return the id and the command line of each process whose command line matches."""
+    found = subprocess.run(machine.command("pgrep", "-af", pattern), capture_output=True, text=True)
+    assert found.returncode in (0, 1), found.stderr
+    return found.stdout.splitlines()
+
+
+def stop_swarmd(node: Machine, signal: str = "TERM") -> None:
+    """Stop the daemon. With INT, it also stops its containers."""
+    node.shell(f"kill -{signal} $(swarmctl info --format '{{{{.Pid}}}}')")
+    until(lambda: not find_processes(node, SWARMD), saying=f"swarmd stops on {node.name}")
+
+
+def start_swarmd(node: Machine) -> None:
+    node.shell(f"""setsid swarmd --config /etc/swarm/swarmd.toml </dev/null >>{LOG} 2>&1 &
+        until swarmctl info; do kill -0 $!; done""")
+
+
+def drop_packets(node: Machine, packets: str) -> None:
+    """Let the machine's firewall drop the incoming packets that match this rule of nft."""
+    chain = f"chain input {{ type filter hook input priority 0; {packets} drop; }}"
+    node.run("nft", f"table inet firewall {{ {chain}; }}")
+
+
+@contextmanager
+def dropping(node: Machine, packets: str) -> Generator[None]:
+    drop_packets(node, packets)
+    yield
+    node.run("nft", "delete table inet firewall")
+
+
+def replace_program(node: Machine, name: str, script: str) -> None:
+    node.run("install", "/dev/stdin", f"/usr/local/bin/{name}", stdin=f"#!/bin/sh\n{script}\n")
+
+
+@contextmanager
+def pausing(node: Machine, program: str) -> Generator[Callable[[], bool]]:
+    """Make this program wait until the block ends. Yield a test of whether it was called."""
+    wait = 'touch /run/paused; while [ ! -L "$0" ]; do sleep 0.1; done'
+    replace_program(node, program, f'{wait}; exec "$0" "$@"')
+    yield node.path("/run/paused").exists
+    # A running shell remembers the program's path, so that path must keep working.
+    node.shell(f"ln -sf /usr/bin/{program} /usr/local/bin/; rm /run/paused")
