@@ -116,17 +116,21 @@ class Machine:
 
 
 @contextmanager
-def run_machines(part: str, managers: int, workers: int) -> Generator[list[Machine]]:
-    """Yield the machines of a cluster, with the managers first."""
-    require("root", "vagrant", "curl", "ip", "iptables", "mkfs.ext4", "rsync", *VM_NEEDS)
+def run_machines(
+    part: str, managers: int, workers: int, *, provision: bool = True
+) -> Generator[list[Machine]]:
+    """Yield the machines of a cluster, with the managers first. `provision` installs swarm."""
+    require("root", "vagrant", "curl", "ip", "iptables", "mkfs.ext4", "rsync")
+    require("debootstrap", "ssh", *VM_NEEDS)
     host = Host(_CACHE / part)
     names = [f"manager-{n + 1}" for n in range(managers)]
     names += [f"worker-{n + 1}" for n in range(workers)]
     machines = [Machine(host, name, f"192.168.56.{10 + n}") for n, name in enumerate(names)]
+    up = ["vagrant", "up"] if provision else ["vagrant", "up", "--no-provision"]
     if os.environ.get("KEEP_VMS") and host.is_running():
-        host.run("vagrant", "up")
+        host.run(*up)
         host.run("vagrant", "rsync")
-        for machine in machines:
+        for machine in machines if provision else ():
             machine.run(_UPDATE)
         yield machines
         return
@@ -135,7 +139,7 @@ def run_machines(part: str, managers: int, workers: int) -> Generator[list[Machi
     with _run_libvirt(host.folder) as pid:
         _write_access(host.folder, pid, f"MANAGERS={managers} WORKERS={workers}")
         host.run("vagrant", "box", "add", "--name", "swarm", str(_CACHE / "swarm.box"))
-        host.run("vagrant", "up")
+        host.run(*up)
         yield machines
 
 
