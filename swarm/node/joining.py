@@ -118,7 +118,7 @@ async def _join_any(
                 unreachable.append(explain_failure(target, error))
                 is_cut_off |= bool(_CUT_OFF.search(error.details() or ""))
     kind = _ManagerBusyError if is_busy else _CutOffError if is_cut_off else JoinError
-    raise kind("; ".join(unreachable))
+    raise kind(" ".join(unreachable))
 
 
 async def _best_explanation(problem: str, address: str, error: grpc.aio.AioRpcError) -> str:
