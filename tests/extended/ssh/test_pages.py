@@ -10,14 +10,14 @@ from tests.support.ssh.site import Site, start_site
 
 TUTORIAL = DOCS / "start" / "three-machines.md"
 TYPE_PASSWORD = """for prompt in 'Password of' Repeat; do
-    until grep -qE "$prompt|^Script done" screen; do sleep 0.1; done
+    until grep -q "$prompt" screen; do grep -q '^Script done' screen && exit; sleep 0.1; done
     echo correct horse battery
 done"""
 
 
 def type_block(site: Site, block: str) -> None:
     command = shlex.quote(f"stty cols 100; set -e; {block}")
-    site.run(f": >screen; TERM=xterm script -qfec {command} screen < <({TYPE_PASSWORD})")
+    site.run(f": >screen; ({TYPE_PASSWORD}) | TERM=xterm script -qfec {command} screen")
 
 
 @pytest.mark.timeout(1200)

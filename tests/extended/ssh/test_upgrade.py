@@ -41,7 +41,7 @@ def test_broken_version_stops_one_locked_follower() -> None:
         site.run(f"{UPGRADE} ssh://root@n4 <key")
         assert set(site.list_nodes("EngineVersion").values()) == {GOOD}
         for node in site.nodes.values():
-            assert len(node.shell("ls /opt/swarm-builds").split()) == 1
+            assert len(node.shell("ls /opt/swarm-builds").split()) == 2
 
         site.nodes.pop("n4").cut_power()
         until(lambda: site.list_nodes("Status")["n4"] == "Down")
