@@ -20,16 +20,17 @@ from swarm.model.roots import MANAGERS_TRAILER, NEW_ROOT_TRAILER, ROOT_HEADER, r
 
 _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 1000),
     ("grpc.max_reconnect_backoff_ms", 1000),
     # Don't limit the size of responses. A list of 100,000 tasks with their specs is 100 MiB.
     ("grpc.max_receive_message_length", -1),
     *CHANNEL_KEEPALIVE,
     ("grpc.enable_http_proxy", 0),
 )
-_TLS_OPTIONS = (*_OPTIONS, ("grpc.ssl_target_name_override", "swarm-manager"))
-# This option also limits a handshake. A tunnel's machine is known to be up, but it may be far away.
-_TUNNEL_OPTIONS = (*(dict(_TLS_OPTIONS) | {"grpc.min_reconnect_backoff_ms": 5000}).items(),)
+# Despite its name, this option limits the time to connect. The next manager is tried afterwards.
+_CONNECT_MS = "grpc.min_reconnect_backoff_ms"
+_SOCKET_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 1000))
+# Connecting takes three round trips, and a laptop may be far away.
+_TLS_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 3000), ("grpc.ssl_target_name_override", "swarm-manager"))
 
 
 class FullChannel:
@@ -59,14 +60,13 @@ class FullChannel:
         if accepts_local:
             self._metadata += ((ACCEPTS_LOCAL, "true"),)
         if credentials is None:
-            self._channel = grpc.insecure_channel(target, options=_OPTIONS)
+            self._channel = grpc.insecure_channel(target, options=_SOCKET_OPTIONS)
         else:
             self._metadata += ((ROOT_HEADER, root_id_of(credentials.root_certificate_pem)),)
             tls = grpc.ssl_channel_credentials(
                 credentials.root_certificate_pem, credentials.key_pem, credentials.certificate_pem
             )
-            options = _TUNNEL_OPTIONS if target.startswith("unix:") else _TLS_OPTIONS
-            self._channel = grpc.secure_channel(target, tls, options=options)
+            self._channel = grpc.secure_channel(target, tls, options=_TLS_OPTIONS)
 
     def call(self, method: MethodDescriptor, request: Any, timeout: float | None = None) -> Any:
         requests = "stream" if method.client_streaming else "unary"
