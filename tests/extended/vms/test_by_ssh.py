@@ -48,8 +48,6 @@ class Laptop:
 @pytest.fixture(scope="module")
 def machine() -> Generator[Machine]:
     with run_machines("ssh", managers=1, workers=0, provision=False) as machines:
-        # An emulated machine can be too slow for a direct handshake. A tunnel waits longer.
-        machines[0].host.run("sh", "-c", "iptables -I OUTPUT -p tcp --dport 2378 -j REJECT")
         yield machines[0]
 
 
