@@ -294,7 +294,11 @@ class Connection:
         index = self._current if index is None else index
         stubs = self._stubs.get(index)
         if stubs is None:
-            stubs = self._stubs[index] = Stubs(self._open_channel(self.endpoints[index]))
+            opened = Stubs(self._open_channel(self.endpoints[index]))
+            stubs = self._stubs.setdefault(index, opened)
+            if stubs is not opened:
+                # Another thread was faster, and `close` knows only its channel.
+                opened.channel.close()
         elif not self._closed:
             _open_target(self.endpoints[index])  # A tunnel may have broken since the last call.
         if self._closed:

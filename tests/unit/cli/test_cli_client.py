@@ -3,9 +3,11 @@
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -153,6 +155,15 @@ def test_token_of_another_cluster_gets_a_clear_error(node_listener) -> None:
     host, _ = node_listener
     with pytest.raises(SwarmError, match="Your token belongs to another cluster"):
         list_with_token(host, create_root("cluster2", now=datetime.now(UTC)))
+
+
+def test_close_ends_channels_that_threads_opened_together(monkeypatch) -> None:
+    """An SSH login is slow, and a forgotten channel kept the dashboard from exiting."""
+    both_are_opening, channels = threading.Barrier(2), [Mock(), Mock()]
+    monkeypatch.setattr(Client, "_open_channel", lambda *_: channels[both_are_opening.wait()])
+    with Client.from_env({"SWARM_HOST": "n1"}) as client, ThreadPoolExecutor(2) as threads:
+        list(threads.map(lambda _: client.daemon.info(), range(2)))
+    assert all(channel.close.called for channel in channels)
 
 
 def test_silent_port_is_not_blamed_on_the_token() -> None:
