@@ -5,11 +5,10 @@ hatch-vcs and setuptools-scm don't fit, because they fail without the git progra
 
 import runpy
 import subprocess
+import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-# Only a change to these paths changes what a node runs.
-INSTALLED = ("swarm", "deploy", "pyproject.toml", "requirements.txt")
 
 
 def describe_source() -> str:
@@ -32,9 +31,16 @@ def read_git_status() -> list[str]:
     # With --git-dir, git accepts another user's checkout, and ignores repositories above this one.
     # Without optional locks, root leaves no file of its own in that checkout.
     git = ("git", "--git-dir=.git", "--work-tree=.", "--no-optional-locks")
-    status = ("status", "--porcelain=v2", "--branch", "--untracked-files=normal", "--", *INSTALLED)
+    status = ("status", "--porcelain=v2", "--branch", "--untracked-files=normal", "--")
     try:
-        done = subprocess.run([*git, *status], cwd=ROOT, capture_output=True, check=True)
+        command = [*git, *status, *list_installed_paths()]
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, check=True)
     except (OSError, subprocess.CalledProcessError):
         return []
     return done.stdout.decode(errors="replace").splitlines()
+
+
+def list_installed_paths() -> list[str]:
+    """Return the paths that decide what a node runs. Users may edit the rest of deploy/."""
+    hatch = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]
+    return ["swarm", "pyproject.toml", *hatch["build"]["targets"]["wheel"]["extra-metadata"]]
