@@ -1,12 +1,11 @@
 # Serves your services under your own domains, on ports 80 and 443 of every node.
-# docs/how-to/domain-and-https.md shows the labels that a service needs.
+# `swarmctl addon enable https` deploys this file. docs/how-to/domain-and-https.md explains its variables.
+#
+# To deploy a changed copy, create the secret if it is missing. By deploying, you accept the terms of
+# the certificate authority.
 #
 #   openssl rand -hex 32 | swarmctl secret create certificates-key -
-#   swarmctl build -f deploy/certificates/Dockerfile -t swarm-certificates .
 #   swarmctl stack deploy -c deploy/traefik.yml traefik
-#
-# By deploying it, you accept the terms of Let's Encrypt. To use another authority, set ACME_DIRECTORY
-# when you deploy. If the authority wants your address, set DOMAIN_EMAIL.
 version: "3.8"
 
 services:
@@ -17,6 +16,7 @@ services:
     command:
       - |
         token=$$( (echo token; cat /run/secrets/certificates-key) | sha256sum)
+        [ -z "$$TRUSTED_PROXIES" ] || proxy_protocol="proxyProtocol: {trustedIPs: [$$TRUSTED_PROXIES]}"
         cat >/run/traefik/traefik.yml <<END
         providers:
           swarm:
@@ -31,12 +31,14 @@ services:
         entryPoints:
           http:
             address: ":80"
+            $$proxy_protocol
             http:
               redirections:
                 # Only the route for the authority's challenges has a higher priority.
                 entryPoint: {to: https, priority: 1000000}
           https:
             address: ":443"
+            $$proxy_protocol
             asDefault: true
             http:
               tls: {}
@@ -56,6 +58,8 @@ services:
         accessLog: {}
         END
         exec traefik --configFile=/run/traefik/traefik.yml
+    environment:
+      TRUSTED_PROXIES: ${TRUSTED_PROXIES:-}
     secrets: [certificates-key]
     sysctls:
       # Without this setting, Traefik runs out of ports at about 500 requests a second.
@@ -93,9 +97,11 @@ services:
   # This service orders and renews the certificates, and stores them in the cluster.
   certificates:
     image: swarm-certificates
+    build: {context: .., dockerfile: deploy/certificates/Dockerfile}
     hostname: "{{.Node.Hostname}}"
     environment:
       ACME_DIRECTORY: ${ACME_DIRECTORY:-https://acme-v02.api.letsencrypt.org/directory}
+      ACME_ROOT: ${ACME_ROOT:-}
       DOMAIN_EMAIL: ${DOMAIN_EMAIL:-}
       DOCKER_HOST: unix:///var/run/docker.sock
     secrets: [certificates-key]

@@ -1,6 +1,4 @@
-# The certificate service of deploy/traefik.yml. Build it in the top folder of the repository:
-#
-#   swarmctl build -f deploy/certificates/Dockerfile -t swarm-certificates .
+# The certificate service of deploy/traefik.yml.
 ARG BASE=docker.io/library/python:3.13-slim
 
 FROM ${BASE}

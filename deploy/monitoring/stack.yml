@@ -1,6 +1,7 @@
 # Prometheus, Grafana and node-exporter. docs/how-to/monitor.md explains how to use them.
+# `swarmctl addon enable monitoring` deploys this file. To deploy a changed copy, create the secret if it is missing:
 #
-#   echo YOUR-PASSWORD | swarmctl secret create grafana-password -
+#   swarmctl secret create grafana-password FILE
 #   swarmctl stack deploy -c deploy/monitoring/stack.yml monitoring
 #
 # The ports are open only on 127.0.0.1, because Prometheus has no password and neither port has TLS.

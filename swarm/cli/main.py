@@ -16,6 +16,7 @@ from swarm.cli.framework.run import run
 from swarm.cli.framework.session import Session
 
 _GROUPS = (
+    lazy_group("addon", "addon", "Deploy built-in stacks, such as HTTPS and monitoring"),
     lazy_group("backup-target", "volume.targets", "Manage where volumes are backed up to"),
     lazy_group("cluster", "cluster.backup", "Back up, restore and upgrade the cluster"),
     lazy_group("compose", "compose.group", "Define and run multi-container applications"),

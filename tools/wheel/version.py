@@ -41,6 +41,6 @@ def read_git_status() -> list[str]:
 
 
 def list_installed_paths() -> list[str]:
-    """Return the paths that decide what a node runs. Users may edit the rest of deploy/."""
+    """Return the paths that go into the wheel."""
     hatch = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]
     return ["swarm", "pyproject.toml", *hatch["build"]["targets"]["wheel"]["extra-metadata"]]

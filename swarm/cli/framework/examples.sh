@@ -335,6 +335,10 @@ swarmctl service update --label-add swarm.canary=1 --env-add COLOUR=green shop_s
 swarmctl stack promote shop
 # Remove a stack. Its volumes stay
 swarmctl stack rm shop
+# Serve your domains with certificates from Let's Encrypt
+swarmctl addon enable https DOMAIN_EMAIL=you@example.com
+# Get the files of Prometheus and Grafana, to change an alert
+swarmctl addon export monitoring my-monitoring
 
 # Start the services of compose.yaml in this folder
 swarmctl compose up -d

@@ -39,6 +39,14 @@ def read_script(name: str) -> str:
     return _read_metadata()[_SCRIPTS + name].decode()
 
 
+def read_shipped_files(path: str) -> dict[str, bytes]:
+    """Return a file or a folder's files from swarm/ or deploy/, by their paths in a checkout."""
+    if path.startswith("swarm/"):
+        return _read_files(path)
+    files = {name.removeprefix(_SCRIPTS): content for name, content in _read_metadata().items()}
+    return {name: content for name, content in files.items() if Path(name).is_relative_to(path)}
+
+
 @cache
 def pack_release() -> bytes:
     """Return a tar.gz with the wheel, its SHA256SUMS, requirements.txt and deploy/."""

@@ -67,18 +67,27 @@ async def _serve(keys: Keys, docker_host: str, directory: str, email: str) -> No
         await runner.cleanup()
 
 
+def _trust_only(root: str) -> None:
+    """Make `requests` trust these PEM certificates. It needs a file, but our disk is read-only."""
+    file = Path(f"/proc/self/fd/{os.memfd_create('root')}")
+    file.write_text(root)
+    os.environ["REQUESTS_CA_BUNDLE"] = str(file)
+
+
 def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     try:
         docker_host, directory = os.environ["DOCKER_HOST"], os.environ["ACME_DIRECTORY"]
         keys = Keys(_SECRET.read_bytes())
     except KeyError as error:
-        sys.exit(f"The environment variable {error} is missing. Deploy deploy/traefik.yml.")
+        sys.exit(f"The variable {error} is missing. Run `swarmctl addon enable https`.")
     except (OSError, ValueError) as error:
         sys.exit(
             f"Can't use the secret {_SECRET.name}: {error}. Create it with "
             f"`openssl rand -hex 32 | swarmctl secret create {_SECRET.name} -`."
         )
+    if root := os.environ.get("ACME_ROOT"):
+        _trust_only(root)
     asyncio.run(_serve(keys, docker_host, directory, os.environ.get("DOMAIN_EMAIL", "")))
 
 

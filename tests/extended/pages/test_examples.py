@@ -14,6 +14,8 @@ SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
 _PLACE = re.compile(r"# On (n\d)")
 # These examples never end by themselves, so test_compose.py runs them.
 _ENDLESS = re.compile(r"^# .*End it with Ctrl-C\n.*\n", re.MULTILINE)
+# An add-on needs images from Docker Hub, so the story only plans it. extended/https deploys it.
+_ADDON = re.compile(r"^swarmctl addon enable .*", re.MULTILINE)
 
 # This script stands in for `systemctl restart swarmd` on machines without systemd.
 _SYSTEMCTL = """\
@@ -73,9 +75,10 @@ def machines() -> Iterator[Machines]:
 @pytest.mark.timeout(900)
 def test_examples_of_help_run_as_one_story(machines: Machines) -> None:
     shells = {name: Shell(machine) for name, machine in machines.all.items()}
+    script = _ADDON.sub(r"\g<0> --plan || [ $? = 2 ]", SCRIPT.read_text())
     said = ""
     try:
-        for paragraph in NEEDS_SSH.sub("", _ENDLESS.sub("", SCRIPT.read_text())).split("\n\n"):
+        for paragraph in NEEDS_SSH.sub("", _ENDLESS.sub("", script)).split("\n\n"):
             place = _PLACE.match(paragraph)
             token = (said.split() or [""])[-1]
             said = shells[place[1] if place else "n1"].run(paragraph, token)

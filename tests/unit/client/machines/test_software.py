@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from swarm.client.machines.software import pack_release
+from swarm.client.operations.addons.known import ADDON_BY_NAME
 
 
 def unpack(release: bytes, folder: Path) -> dict[Path, bytes]:
@@ -25,3 +26,7 @@ def test_installed_wheel_packs_the_same_files_again(tmp_path: Path) -> None:
     again = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path / "site")
     assert unpack(again, tmp_path / "second") == first
     assert os.access(tmp_path / "second/deploy/install.sh", os.X_OK)
+    for name, addon in ADDON_BY_NAME.items():
+        export = [sys.executable, "-m", "swarm.cli", "addon", "export", name, tmp_path / name]
+        subprocess.run(export, cwd=tmp_path / "site", check=True)
+        assert all((tmp_path / name / path).exists() for path in addon.paths)

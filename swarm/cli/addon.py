@@ -1,0 +1,133 @@
+"""`swarmctl addon`: deploys and exports the stacks that come with swarmctl."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import replace
+from pathlib import Path
+
+import click
+
+from swarm.cli.compose.deploy import await_deployment, print_deployment
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.help import describe_commands
+from swarm.cli.framework.pruning import require_consent
+from swarm.cli.framework.session import Session
+from swarm.cli.image.build import print_build
+from swarm.cli.service.change_flags import plan_flag, wait_timeout_flag
+from swarm.cli.service.plan import print_plan
+from swarm.client.operations.addons.addon import (
+    Addon,
+    Deployed,
+    Values,
+    find_deployed,
+    generate_missing_secrets,
+    merge_values,
+    open_stack,
+    write_files,
+)
+from swarm.client.operations.addons.known import ADDON_BY_NAME
+from swarm.client.operations.stack_builds import build_stack
+from swarm.client.operations.stacks import plan_stack, resolve_images, send_stack
+
+_ADDONS = ADDON_BY_NAME.values()
+_NAMES = describe_commands("Add-ons", [(one.name, one.summary) for one in _ADDONS])
+_KEYS = describe_commands(
+    "Keys", [(one.name, ", ".join(one.variables)) for one in _ADDONS if one.variables]
+)
+
+addon = DockerGroup("addon", help="Deploy built-in stacks, such as HTTPS and monitoring")
+
+
+@addon.command(
+    "enable",
+    help="Deploy or upgrade an add-on, and wait until it runs",
+    epilog=f"{_NAMES}\n\n{_KEYS}\n\nValues are kept for the next run. KEY= restores the default.\n"
+    "An add-on is a stack, so `swarmctl stack rm` removes it.",
+)
+@plan_flag
+@flags.quiet_option("Suppress progress output")
+@wait_timeout_flag
+@flags.docker_bool_option(
+    "--yes", "-y", help="Agree to all questions, also to an authority's terms"
+)
+@click.argument("name")
+@click.argument("assignments", metavar="KEY=VALUE", nargs=-1)
+@click.pass_obj
+def enable(
+    session: Session,
+    name: str,
+    assignments: tuple[str, ...],
+    plan: bool,
+    quiet: bool,
+    wait_timeout: int | None,
+    yes: bool,
+) -> None:
+    chosen, given, client = _find_addon(name), dict(map(_split, assignments)), session.client
+    deployed = find_deployed(client, chosen)
+    kept = deployed.values if deployed else dict[str, str]()
+    values = merge_values(chosen, kept, given)
+    chosen.check_before(client, values, kept)
+    secrets = generate_missing_secrets(client, chosen)
+    with open_stack(chosen, values) as stack:
+        print_warnings(resolve_images(client, stack, "always"))
+        # The plan also finds a taken port or a missing right before anything is built or created.
+        with_secrets = replace(stack, secrets=[*stack.secrets, *secrets])
+        planned, _ = plan_stack(client, with_secrets, resolve=None)
+        if plan:
+            raise click.exceptions.Exit(print_plan(planned, None, can_check_index=False))
+        if not yes and (questions := _list_questions(chosen, values, deployed)):
+            require_consent("\n".join(questions), "--yes")
+        with print_build(quiet=quiet) as on_output:
+            build_stack(client, stack, on_output)
+    for secret in secrets:
+        client.secrets.create(secret)
+        if chosen.secret_notice:
+            click.echo(chosen.secret_notice.format(secret.data.decode()))
+    answer = send_stack(client, stack, prune=False)
+    print_deployment(answer, quiet=quiet)
+    await_deployment(
+        client, stack.name, stack.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
+    )
+    chosen.check_after(client, values)
+    if not quiet:
+        click.echo(f"The add-on {name} runs as the stack {stack.name}. {chosen.next_step}".strip())
+
+
+@addon.command("export", help="Write an add-on's files, so that you can change them", epilog=_NAMES)
+@click.argument("name")
+@click.argument("folder")
+def export(name: str, folder: str) -> None:
+    chosen = _find_addon(name)
+    write_files(chosen, Path(folder))
+    file = shlex.quote(str(Path(folder, chosen.paths[0])))
+    click.echo(f"Deploy your changes with `swarmctl stack deploy -c {file} {chosen.stack}`.")
+    if chosen.variables:
+        click.echo("That command takes the values from your environment, and keeps none.")
+
+
+def _find_addon(name: str) -> Addon:
+    if name not in ADDON_BY_NAME:
+        raise CliError(f'There is no add-on "{name}". Choose one of {", ".join(ADDON_BY_NAME)}.')
+    return ADDON_BY_NAME[name]
+
+
+def _split(assignment: str) -> tuple[str, str]:
+    key, equals, value = assignment.partition("=")
+    if not equals:
+        raise CliError(f'"{key}" has no value. Write KEY=VALUE, and enable one add-on at a time.')
+    return key, value
+
+
+def _list_questions(chosen: Addon, values: Values, deployed: Deployed | None) -> list[str]:
+    terms = chosen.describe_terms(values)
+    accepted = chosen.describe_terms(deployed.values) if deployed else ""
+    questions = [terms] if terms != accepted else []
+    if deployed and deployed.is_manual:
+        questions.append(
+            f"The stack {chosen.stack} was deployed from a file. If you have changed that file, "
+            "the add-on undoes your changes. --plan shows the differences."
+        )
+    return questions

@@ -1,0 +1,65 @@
+"""The add-ons that `swarmctl addon` knows."""
+
+from __future__ import annotations
+
+import re
+from ipaddress import IPv4Network
+
+from swarm.client.operations.addons.addon import Addon, Values, Variable
+
+# deploy/traefik.yml has the same default.
+_LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
+_CERTIFICATES = r"(-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\r\n]+-----END CERTIFICATE-----[\r\n]*)+"
+
+
+def _describe_authority(values: Values) -> str:
+    authority = values.get("ACME_DIRECTORY", _LETS_ENCRYPT)
+    if authority == _LETS_ENCRYPT:
+        authority = "Let's Encrypt (https://letsencrypt.org/repository/)"
+    return f"To get certificates, you must accept the terms of {authority}."
+
+
+def _are_networks(text: str) -> bool:
+    # Traefik doesn't know netmasks. With /0, every visitor could forge an address.
+    return all(
+        re.fullmatch(r"[0-9.]+(/[1-9][0-9]?)?", part) and IPv4Network(part)
+        for part in text.split(",")
+    )
+
+
+HTTPS = Addon(
+    name="https",
+    summary="Serve your domains on ports 80 and 443, with certificates",
+    stack="traefik",
+    paths=("deploy/traefik.yml", "deploy/certificates", "swarm/gateways/certificates"),
+    variables={
+        "ACME_DIRECTORY": Variable.matching(
+            "a URL without a password, such as https://ca.example.com/acme/directory",
+            r"https?://[\w.:\[\]-]+(/[\w.~%/:+=?&-]*)?",
+        ),
+        "ACME_ROOT": Variable.matching(
+            'only certificates in PEM format, as in ACME_ROOT="$(cat root.crt)"', _CERTIFICATES
+        ),
+        "DOMAIN_EMAIL": Variable.matching(
+            "an address such as you@example.com", r"[\w.%+'-]+@[\w.-]+(,[\w.%+'-]+@[\w.-]+)*"
+        ),
+        "TRUSTED_PROXIES": Variable(
+            "the IPv4 addresses or subnets of your load balancers, such as "
+            "192.168.1.5,192.168.2.0/24",
+            _are_networks,
+        ),
+    },
+    secret="certificates-key",  # noqa: S106
+    describe_terms=_describe_authority,
+    next_step="Give a service a domain with `x-domains: [shop.example.com:8000]`.",
+)
+MONITORING = Addon(
+    name="monitoring",
+    summary="Run Prometheus, Grafana and node-exporter",
+    stack="monitoring",
+    paths=("deploy/monitoring/stack.yml", "deploy/monitoring"),
+    secret="grafana-password",  # noqa: S106
+    secret_notice="Write down the password of Grafana's user admin: {}",  # noqa: S106
+    next_step="Run `ssh -L 3000:127.0.0.1:3000 NODE`, and open http://localhost:3000.",
+)
+ADDON_BY_NAME = {addon.name: addon for addon in (HTTPS, MONITORING)}

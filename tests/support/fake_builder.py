@@ -1,0 +1,87 @@
+"""The calls of a fake manager that deploys stacks with the real core, and pretends to build."""
+
+import json
+
+import grpc
+
+from swarm import api
+from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate import images, stack
+from tests.support.small_cluster import SmallCluster
+
+
+class Builder:
+    """Keeps images and services in a real store. Every build gives a new image."""
+
+    def __init__(self, swarmctl) -> None:
+        self.swarmctl = swarmctl
+        self.cluster = SmallCluster()
+        self.cluster.add_node("m1")
+        self.built: list[api.BuildSettings] = []
+        self.lost: set[str] = set()
+        self.failing = self.output = ""
+        self.while_building = lambda: None
+
+    def run(self, *words: str) -> list[str]:
+        """Run a command, and return the services whose images it has built."""
+        before = len(self.built)
+        done = self.swarmctl(*words)
+        assert done.code == 0, done.err
+        return [one.names[0].removeprefix("shop-").split(":")[0] for one in self.built[before:]]
+
+    def plan(self, *words: str) -> tuple[list[str], list[str]]:
+        """Return the services whose images would be built, and those that would be changed."""
+        done = self.swarmctl(*words, "--plan", "--format=json")
+        answer = json.loads(done.out)
+        assert done.code == (2 if answer["Builds"] or answer["Objects"] else 0)
+        return (
+            [build["Service"].removeprefix("shop_") for build in answer["Builds"]],
+            [changed["Name"].removeprefix("shop_") for changed in answer["Objects"]],
+        )
+
+    def image_of(self, service: str) -> str:
+        row = self.cluster.store.service_by_name(f"shop_{service}")
+        return self.cluster.store.spec(row.id, row.revision).task.container.image.partition("@")[2]
+
+    def add_image(self, *names: str) -> api.Image:
+        image = api.Image(id=f"sha256:{len(self.cluster.store.images()) + 1:064}", names=names)
+        self.cluster.apply([images.register(self.cluster.store, [image], "me")])
+        return image
+
+    def BuildImage(self, requests, context):
+        settings = next(requests).settings
+        yield api.ImageProgress(text=f"{self.output}building\n")
+        if settings.names[0] == self.failing:
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, "it failed")
+        self.while_building()
+        self.built.append(settings)
+        yield api.ImageProgress(images=[self.add_image(*settings.names)])
+
+    def ListImages(self, _request, _context):
+        return api.ListImagesResponse(images=self.cluster.store.images())
+
+    def GetImage(self, request, context):
+        image = images.find(self.cluster.store, request.reference)
+        if image is None:
+            context.abort(grpc.StatusCode.NOT_FOUND, "no such image")
+        return api.GetImageResponse(image=image, config=b"" if image.id in self.lost else b"{}")
+
+    def TagImage(self, request, _context):
+        store, digests = self.cluster.store, request.build_digests
+        self.cluster.apply([images.tag(store, request.source, request.target, "me", digests)])
+        return api.TagImageResponse()
+
+    def DeployStack(self, request, _context):
+        self.cluster.apply(
+            [
+                stack.deploy(
+                    self.cluster.store, request, self.cluster.ids, self.cluster.now_ns, "me"
+                )[0]
+            ]
+        )
+        return api.DeployStackResponse()
+
+    def Plan(self, request, _context):
+        copy = Store.from_image(self.cluster.store.snapshot(0, 0, api.ConfState()))
+        return plan(copy, request.changes, self.cluster.ids, 1)
