@@ -37,8 +37,9 @@ install_debian_packages() (
     chmod +x /usr/sbin/policy-rc.d
   fi
   apt-get install -y -qq -o Acquire::Retries=3 --no-install-recommends "${missing[@]}" >/dev/null
-  # An SSH server that only the tests need must not open this machine at its next boot.
+  # A server that only the tests need must not open this machine at its next boot.
   [[ " ${missing[*]} " != *" openssh-server "* ]] || systemctl -q disable ssh
+  [[ " ${missing[*]} " != *" haproxy "* ]] || systemctl -q disable haproxy
 )
 
 install_conda_packages() {

@@ -11,9 +11,12 @@ from typing import Any
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.needs import find_program, require
 
+UNUSED_PYTHON = re.compile(
+    r"/(test|config-[^/]*|lib2to3|distutils|pydoc_data|ensurepip|idlelib|site-packages)/"
+)
 _PATH = "/usr/local/bin:/usr/bin"
 _FOLDERS = ("dev", "proc", "sys", "usr/bin", "usr/lib", "usr/lib64")
-_APPLETS = ("sh", "cat", "chmod", "chown", "ls", "rm", "sleep", "su", "wget")
+_APPLETS = ("sh", "cat", "chmod", "chown", "ls", "rm", "sha256sum", "sleep", "su", "wget")
 _USERS = {
     "etc/passwd": "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/:/bin/sh\n"
     "nobody:x:65534:65534::/:/bin/sh\n",
@@ -44,14 +47,13 @@ def write_debian_image(archive: Path, reference: str) -> None:
     require("python3-psycopg2")
     python = Path("/usr/bin/python3").resolve()
     library = Path("/usr/lib", python.name)
-    unused = re.compile(r"/(test|config-[^/]*|lib2to3|distutils|pydoc_data|ensurepip|idlelib)/")
     files = [
         Path("/usr/bin/python3"),
-        *(path for path in library.rglob("*") if not unused.search(str(path))),
+        *(path for path in library.rglob("*") if not UNUSED_PYTHON.search(str(path))),
         *Path("/usr/lib/python3/dist-packages/psycopg2").rglob("*"),
     ]
     scripts = {"usr/bin/apt-get": "#!/bin/sh\n"}
-    _write_image(archive, reference, files, scripts, {"Env": [f"PATH={_PATH}"]})
+    write_image(archive, reference, files, scripts, {"Env": [f"PATH={_PATH}"]})
 
 
 def write_postgres_image(archive: Path, reference: str, *programs: str) -> None:
@@ -75,7 +77,7 @@ def write_postgres_image(archive: Path, reference: str, *programs: str) -> None:
     }
     # Debian's PostgreSQL uses the machine's time zones.
     files.append(Path("/usr/share/zoneinfo/UTC"))
-    _write_image(archive, reference, files, {"entrypoint": _POSTGRES_ENTRYPOINT}, config)
+    write_image(archive, reference, files, {"entrypoint": _POSTGRES_ENTRYPOINT}, config)
 
 
 def write_nginx_image(archive: Path, reference: str) -> None:
@@ -87,16 +89,16 @@ def write_nginx_image(archive: Path, reference: str) -> None:
         "var/lib/nginx/empty": "",
     }
     config = {"Cmd": ["/usr/sbin/nginx", "-e", "stderr"], "Env": [f"PATH={_PATH}"]}
-    _write_image(archive, reference, [Path("/usr/sbin/nginx")], files, config)
+    write_image(archive, reference, [Path("/usr/sbin/nginx")], files, config)
 
 
 def write_etcd_image(archive: Path, reference: str) -> None:
     """Write an image that runs etcd, and also has etcdctl."""
     files = map(find_program, ("etcd", "etcdctl"))
-    _write_image(archive, reference, files, {}, {"Cmd": ["etcd"], "Env": [f"PATH={_PATH}"]})
+    write_image(archive, reference, files, {}, {"Cmd": ["etcd"], "Env": [f"PATH={_PATH}"]})
 
 
-def _write_image(
+def write_image(
     archive: Path,
     reference: str,
     files: Iterable[Path],
@@ -107,14 +109,19 @@ def _write_image(
     files = [path for path in files if path.is_file()]
     content_by_name = {str(path)[1:]: path.read_bytes() for path in files}
     programs = [f"/{name}" for name, data in content_by_name.items() if data.startswith(b"\x7fELF")]
-    linked = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=True).stdout
+    # ldd fails for a static program.
+    linked = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=False).stdout
     for library in set(re.findall(r"/\S+(?= \(0x)", linked)):
         content_by_name[f"usr{library.removeprefix('/usr')}"] = Path(library).read_bytes()
+    # Some programs need no library, but still need the dynamic loader.
+    content_by_name |= {
+        f"usr{path}": path.read_bytes() for path in Path("/").glob("lib*/ld-linux*")
+    }
     content_by_name["usr/bin/busybox"] = find_program("busybox").read_bytes()
     content_by_name |= {name: text.encode() for name, text in {**_USERS, **scripts}.items()}
     parents = {str(parent) for name in content_by_name for parent in Path(name).parents[:-1]}
     entries = [
-        *map(Entry, sorted({*parents, *_FOLDERS})),
+        *map(Entry, sorted({*parents, *_FOLDERS} - {"tmp"})),
         Entry("tmp", mode=0o1777),
         *(Entry(folder, link=f"usr/{folder}") for folder in ("bin", "lib", "lib64")),
         *(Entry(f"usr/bin/{name}", link="busybox") for name in _APPLETS),

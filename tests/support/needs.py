@@ -72,6 +72,7 @@ NEEDS = {
     "faketime": Need("faketime"),
     "fish": Need("fish"),
     "git": Need("git"),
+    "haproxy": Need("haproxy"),
     "ip": Need("iproute2"),
     "iptables": Need("iptables"),
     # Playwright's copy of Node.js is linked against this library.

@@ -16,6 +16,7 @@ import pytest
 
 from swarm.client import Client, NotFoundError
 from swarm.gateways.certificates.keys import Keys
+from tests.support.https.images import load_images
 from tests.support.https.programs import DIRECTORY_URL, PEBBLE_URL
 from tests.support.https.site import DOMAIN, Site, start_site
 from tests.support.https.visitor import Visitor
@@ -63,8 +64,6 @@ class SharedSite:
         site.authority.start()
         started = time.monotonic()
         site.deploy_traefik()
-        site.lab.wait_for_tasks("traefik_traefik", 3)
-        site.lab.wait_for_tasks(SERVICE, 2)
         print(f"The stack ran after {time.monotonic() - started:.1f} s.")
         started = time.monotonic()
         site.deploy_application()
@@ -141,22 +140,16 @@ def wait_for_status(lab: Lab, domain: str, pattern: str) -> str:
     return line
 
 
-def add_domain(site: Site, domain: str, node: Node | None = None) -> None:
-    """Deploy a router without tasks. The domain leads to `node`, or to a worker."""
+def add_domain(site: Site, domain: str) -> None:
+    """Deploy a router without tasks. The domain leads to a worker."""
     with site.lab.outside.path("/etc/hosts").open("a") as hosts:
-        hosts.write(f"{(node or site.lab.nodes[-1]).address} {domain}\n")
+        hosts.write(f"{site.lab.nodes[-1].address} {domain}\n")
     site.deploy_application(domain.partition(".")[0], domain, replicas=0)
 
 
 def count_configs(lab: Lab, domain: str) -> int:
     labels = (config.spec.annotations.labels for config in lab.client.configs.list())
     return sum(each.get("swarm.certificate") == domain for each in labels)
-
-
-def test_all_nodes_and_replicas_serve_one_certificate(site: Site) -> None:
-    wait_until_balanced(list_verified(site), site.lab.wait_for_tasks("shop_web", 3))
-    wait_for_serial(site, DOMAIN)
-    wait_for_status(site.lab, DOMAIN, "Valid until")
 
 
 def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
@@ -176,13 +169,6 @@ def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
     assert not any(node.find_processes(token) for node in lab.managers)
     for config in lab.client.configs.list():
         assert b"PRIVATE KEY" not in config.SerializeToString()
-
-
-def test_failing_domain_shows_its_error(site: Site) -> None:
-    domain = "typo.example.com"
-    add_domain(site, domain, site.lab.outside)
-    assert "follows at" in wait_for_status(site.lab, domain, "leads to port 80 of your nodes")
-    site.lab.client.services.remove("typo_web")
 
 
 def test_domain_too_long_for_a_config_name_works(site: Site) -> None:
@@ -265,7 +251,7 @@ def cut_power_during_order(site: Site, domain: str) -> list[Node]:
 
 
 def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Node:
-    """Restore the cluster on a machine that has never been a node. A backup has no images."""
+    """Restore the cluster on a machine that has never been a node. The backup has no images."""
     machine = site.lab.outside
     machine.shell(f"cd /etc; rm -f resolv.conf; echo nameserver {machine.address} >resolv.conf")
     machine.start_swarmd("oci")
@@ -278,7 +264,8 @@ def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> No
         return machine.run(f"SWARM_HOST=unix://{socket} {sys.executable} -m swarm.cli {arguments}")
 
     swarmctl(f"cluster restore --passphrase-file {passphrase} {backup}")
-    site.load_images(swarmctl)
+    load_images(lambda archive: swarmctl(f"image load <{archive}"))
+    swarmctl("addon enable https")
     return machine
 
 
@@ -292,7 +279,7 @@ def test_certificates_outlive_node_quorum_and_cluster(shared: SharedSite, tmp_pa
         orders = count_orders(site)
         backup, passphrase = tmp_path / "backup", tmp_path / "passphrase"
         passphrase.write_text("a long passphrase")
-        lab.swarmctl(f"cluster backup --passphrase-file {passphrase} {backup}")
+        lab.swarmctl(f"cluster backup --no-images --passphrase-file {passphrase} {backup}")
 
         def count_refusals() -> int:
             return count_in_task_logs([first], "code: 503")

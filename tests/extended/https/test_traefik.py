@@ -11,11 +11,12 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.docker_cli import DockerCli
-from tests.support.https.programs import find_program
-from tests.support.https.site import DOMAIN, Site, start_site
+from tests.support.https.site import DOMAIN, STACK_FILE, Site, start_site
+from tests.support.needs import find_program
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, SLOW_HEARTBEAT, Lab
 from tests.support.networks.settings import FULL_SIZE
 from tests.support.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
+from tests.support.paths import ROOT
 from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.timeout(400), pytest.mark.xdist_group("traefik")]
@@ -50,7 +51,9 @@ def site() -> Iterator[Site]:
             connect_docker(started.lab),
             ("stack", "deploy", "--resolve-image=never"),
         )
-        docker.do(*deploy, *started.traefik_files(), "traefik")
+        dockerfile = ROOT / "deploy/certificates/Dockerfile"
+        started.lab.swarmctl(f"build -f {dockerfile} -t swarm-certificates {ROOT}")
+        docker.do(*deploy, "-c", str(STACK_FILE), "traefik")
         docker.do(*deploy, "-c", str(started.application_file("shop", DOMAIN, 3)), "shop")
         started.lab.wait_for_tasks("traefik_traefik", 3)
         yield started

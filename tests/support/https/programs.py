@@ -1,4 +1,4 @@
-"""The real Traefik, Caddy and Pebble, set up to run without a registry or the internet."""
+"""The real Caddy and Pebble, as certificate authorities that need no internet."""
 
 from __future__ import annotations
 
@@ -6,17 +6,14 @@ import json
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.needs import find_program
 from tests.support.networks.lab import OUTSIDE_NAME, STATE, Node
 from tests.support.waiting import WAIT_S, until
 
-TRAEFIK_IMAGE = "traefik:v3.7"
+LETS_ENCRYPT = "acme-v02.api.letsencrypt.org"
 DIRECTORY_URL = f"https://{OUTSIDE_NAME}:9443/acme/local/directory"
 PEBBLE_URL = f"https://{OUTSIDE_NAME}:14000/dir"
 
-# As in Traefik's own image, the command can be either Traefik's flags or another program.
-_ENTRYPOINT = b'#!/bin/sh\ncase "$1" in -*) set -- traefik "$@" ;; esac\nexec "$@"\n'
 _CADDYFILE = """{{
     admin off
     skip_install_trust
@@ -28,29 +25,17 @@ _CADDYFILE = """{{
     tls internal
     acme_server
 }}
+{lets_encrypt} {{
+    tls internal
+    rewrite /directory /dir
+    reverse_proxy https://127.0.0.1:14000 {{
+        header_up Host {lets_encrypt}
+        transport http {{
+            tls_insecure_skip_verify
+        }}
+    }}
+}}
 """
-
-
-def traefik_mount() -> str:
-    """Return the Compose volume that puts this machine's Traefik into `TRAEFIK_IMAGE`."""
-    return f"{find_program('traefik')}:/bin/traefik:ro"
-
-
-def write_traefik_image(archive: Path) -> None:
-    """Write an image that starts like Traefik's own. Its containers need `traefik_mount()`.
-
-    The program has 260 MB, so copying it to each node would take most of a test's time.
-    """
-    entries = [
-        *(Entry(folder) for folder in ("bin", "dev", "etc", "proc", "sys", "tmp")),
-        # Traefik needs no library, but some builds of it need the dynamic loader.
-        *(Entry(str(path)[1:], path.read_bytes()) for path in Path("/").glob("lib*/ld-linux*")),
-        Entry("bin/busybox", find_program("busybox").read_bytes()),
-        *(Entry(f"bin/{name}", link="busybox") for name in ("sh", "cat", "sha256sum", "wget")),
-        Entry("entrypoint.sh", _ENTRYPOINT),
-    ]
-    config = {"Entrypoint": ["/entrypoint.sh"], "Cmd": ["traefik"], "Env": ["PATH=/bin"]}
-    write_archive(archive, TRAEFIK_IMAGE, entries, config)
 
 
 @dataclass(frozen=True)
@@ -66,18 +51,20 @@ class Authority:
 
     def start(self) -> None:
         """Start the server, and wait until it answers."""
-        settings = _CADDYFILE.format(folder=f"{STATE}/caddy", name=OUTSIDE_NAME)
+        settings = _CADDYFILE.format(
+            folder=f"{STATE}/caddy", name=OUTSIDE_NAME, lets_encrypt=LETS_ENCRYPT
+        )
         self.machine.path(f"{STATE}/Caddyfile").write_text(settings)
         command = f"env HOME={STATE} {find_program('caddy')} run --config {STATE}/Caddyfile"
         self.machine.spawn("caddy", command)
         ask = f"curl -sk --connect-to ::127.0.0.1: {DIRECTORY_URL} || true"
         until(lambda: "newOrder" in self.machine.shell(ask), WAIT_S, "the authority answers")
 
-    def start_pebble(self, lifetime_s: int) -> str:
+    def start_pebble(self, lifetime_s: int = 90 * 86400) -> str:
         """Start Let's Encrypt's test authority at `PEBBLE_URL`, and return its root certificate.
 
         Caddy can't issue certificates for less than five minutes. Pebble's own HTTPS uses Caddy's
-        certificate, so call `start` first.
+        certificate, so call `start` first. Caddy also forwards requests for `LETS_ENCRYPT` to it.
         """
         files = f"{STATE}/caddy/certificates/local/{OUTSIDE_NAME}/{OUTSIDE_NAME}"
         settings = {

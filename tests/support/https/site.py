@@ -1,24 +1,19 @@
-"""Five nodes that are ready for deploy/traefik.yml, and an outside machine with the authority."""
+"""Nodes that are ready for the add-on https, and an outside machine with the authority."""
 
 from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Callable, Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from swarm import api
-from tests.support.https.certificates_image import python_mounts, write_certificates_image
-from tests.support.https.programs import (
-    DIRECTORY_URL,
-    Authority,
-    traefik_mount,
-    write_traefik_image,
-)
+from tests.support.https.images import load_images
+from tests.support.https.programs import DIRECTORY_URL, LETS_ENCRYPT, Authority
 from tests.support.https.visitor import Visitor
-from tests.support.networks.lab import IMAGE, Lab, start_lab
+from tests.support.networks.lab import IMAGE, Lab, Node, start_lab, start_name_server
 from tests.support.networks.traffic import Target
 from tests.support.paths import ROOT
 
@@ -27,54 +22,31 @@ DOMAIN = "shop.example.com"
 
 
 class Site:
-    """A cluster with the stack's images and secret. No authority runs, and nothing is deployed."""
+    """A cluster with the base images and secret. No authority runs, and nothing is deployed."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
         self.authority = Authority(lab.outside)
         self.secret = secrets.token_hex(32)
 
-    def load_images(self, swarmctl: Callable[[str], str]) -> None:
-        """Load the images of the stack. `swarmctl` runs the program with the given arguments."""
-        archive = self.lab.outside.path("/run/stack-image.tar")
-        for write_image in (write_traefik_image, write_certificates_image):
-            write_image(archive)
-            swarmctl(f"image load <{archive}")
-
     def point_domain(self, domain: str) -> None:
         """Make the domain resolve to all nodes, for the authority and the outside machine."""
-        with self.lab.outside.path("/etc/hosts").open("a") as hosts:
-            hosts.writelines(f"{node.address} {domain}\n" for node in self.lab.nodes)
+        _add_hosts(self.lab.outside, domain, self.lab.nodes)
 
     def write_compose_file(self, name: str, **sections: Any) -> Path:
         path = self.lab.outside.path(f"/run/{name}.yml")
         path.write_text(json.dumps({"version": "3.8", **sections}))
         return path
 
-    def traefik_files(self) -> list[str]:
-        """Return the flags of `stack deploy` for the stack file with this machine's programs.
-
-        The stack trusts the authority only if that has been started before.
-        """
-        environment = {"ACME_DIRECTORY": DIRECTORY_URL}
-        certificates = {"volumes": python_mounts(), "environment": environment}
-        services = {"traefik": {"volumes": [traefik_mount()]}, "certificates": certificates}
-        configs = {}
-        if self.authority.root.exists():
-            configs["root.crt"] = {"file": str(self.authority.root)}
-            certificates["configs"] = ["root.crt"]
-            environment["REQUESTS_CA_BUNDLE"] = "/root.crt"
-        programs = self.write_compose_file("programs", services=services, configs=configs)
-        return ["-c", str(STACK_FILE), "-c", str(programs)]
-
     def deploy_traefik(self) -> None:
-        self.lab.swarmctl(f"stack deploy --detach {' '.join(self.traefik_files())} traefik")
+        """Enable the add-on. It trusts the authority only if that has been started before."""
+        root = f'"$(cat {self.authority.root})"' if self.authority.root.exists() else ""
+        self.lab.swarmctl(f"addon enable https -y ACME_DIRECTORY={DIRECTORY_URL} ACME_ROOT={root}")
 
     def application_file(self, name: str, domain: str, replicas: int) -> Path:
         """Write a stack whose service `web` runs the test server.
 
-        It has the `certresolver` label that users bring from Docker Swarm. test_page.py covers the
-        documented `tls=true`.
+        It has the `certresolver` label that users bring from Docker Swarm.
         """
         web = {
             "image": IMAGE,
@@ -115,12 +87,31 @@ class Site:
 
 
 @contextmanager
-def start_site() -> Generator[Site]:
-    """Yield three managers and two workers on the runtime oci. DOMAIN resolves to all of them."""
-    with start_lab() as lab:
+def start_site(workers: int = 2) -> Generator[Site]:
+    """Yield three managers and the workers on the runtime oci. DOMAIN resolves to all of them."""
+    with start_lab(workers=workers) as lab:
         site = Site(lab)
-        site.load_images(lab.swarmctl)
+        load_images(lambda archive: lab.swarmctl(f"image load <{archive}"))
         spec = api.SecretSpec(annotations={"name": "certificates-key"}, data=site.secret.encode())
         lab.client.secrets.create(spec)
         site.point_domain(DOMAIN)
         yield site
+
+
+def replace_internet(outside: Node, nodes: Sequence[Node], visitor: Node) -> str:
+    """Run Pebble under the name of Let's Encrypt, and return the root certificate of its API.
+
+    DOMAIN leads to the nodes. The visitor's machine trusts only what Pebble issues.
+    """
+    start_name_server(outside, nodes, LETS_ENCRYPT)
+    for machine in (outside, visitor):
+        _add_hosts(machine, DOMAIN, nodes)
+    authority = Authority(outside)
+    authority.start()
+    visitor.path("/etc/ssl/certs/ca-certificates.crt").write_text(authority.start_pebble())
+    return authority.root.read_text()
+
+
+def _add_hosts(machine: Node, domain: str, nodes: Sequence[Node]) -> None:
+    with machine.path("/etc/hosts").open("a") as hosts:
+        hosts.writelines(f"{node.address} {domain}\n" for node in nodes)

@@ -294,9 +294,9 @@ def start_local_lab() -> Generator[Lab]:
         yield from _prepare_lab(Lab("oci", nodes, laptop, sockets))
 
 
-def start_name_server(outside: Node, nodes: Sequence[Node]) -> None:
-    """Start a DNS server that knows `OUTSIDE_NAME`, and make the nodes use it."""
-    outside.spawn("dns", f"{sys.executable} {NAME_SERVER} {OUTSIDE_NAME} {outside.address}")
+def start_name_server(outside: Node, nodes: Sequence[Node], name: str = OUTSIDE_NAME) -> None:
+    """Start a DNS server that gives the outside machine this name, and make the nodes use it."""
+    outside.spawn("dns", f"{sys.executable} {NAME_SERVER} {name} {outside.address}")
     for node in nodes:
         node.shell(f"cd /etc; rm -f resolv.conf; echo nameserver {outside.address} >resolv.conf")
 

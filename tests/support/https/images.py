@@ -1,0 +1,67 @@
+"""Stand-ins for the two images that the add-on https takes from Docker Hub."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from collections.abc import Callable
+from importlib.metadata import distributions
+from pathlib import Path
+
+from tests.support.debian_images import UNUSED_PYTHON, write_image
+from tests.support.needs import find_program
+from tests.support.paths import ROOT
+
+_REQUIREMENTS = ROOT / "deploy/certificates/requirements.txt"
+
+
+def load_images(load: Callable[[Path], object], root: str = "", *, is_bare: bool = False) -> None:
+    """Call `load` with the archive of each image. Python trusts the PEM certificate `root`.
+
+    The gate downloads nothing, so the Dockerfile's pip finds its packages installed. With
+    `is_bare`, it installs them from wheels, which this function downloads.
+    """
+    with tempfile.TemporaryDirectory() as folder:
+        archive, traefik = Path(folder, "image.tar"), find_program("traefik")
+        config = {"Env": [f"PATH=/bin:{traefik.parent}"]}
+        write_image(archive, "traefik:v3.7", [traefik], {}, config)
+        load(archive)
+        _write_python_image(archive, root, is_bare)
+        load(archive)
+
+
+def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
+    python, library = Path(sys.executable).resolve(), Path(sysconfig.get_path("stdlib"))
+    files = [python, *(p for p in library.rglob("*") if not UNUSED_PYTHON.search(str(p)))]
+    installed, wheels = ["pip"], archive.with_name("wheels")
+    if is_bare:
+        download = ["pip", "download", "-q", "--only-binary=:all:", "-r", _REQUIREMENTS]
+        subprocess.run([sys.executable, "-m", *download, "-d", wheels], check=True)
+        files += [*wheels.iterdir(), *_list_wheel_libraries()]
+    else:
+        installed += re.findall(r"(?m)^([\w-]+)==", _REQUIREMENTS.read_text())
+    for package in (one for name in installed for one in distributions(name=name)):
+        files += [Path(path.locate()) for path in package.files or () if ".." not in path.parts]
+    scripts = {
+        "usr/local/bin/python3": f'#!/bin/sh\nexec {python} "$@"\n',
+        "usr/local/bin/pip": '#!/bin/sh\nexec python3 -m pip "$@"\n',
+        "root.crt": root,
+    }
+    variables = [
+        "PATH=/usr/local/bin:/bin",
+        f"PYTHONPATH={sysconfig.get_path('purelib')}",
+        f"LD_LIBRARY_PATH=/usr{sys.base_prefix.removeprefix('/usr')}/lib",
+        "REQUESTS_CA_BUNDLE=/root.crt",
+        *("PIP_BREAK_SYSTEM_PACKAGES=1", "PIP_NO_INDEX=1", f"PIP_FIND_LINKS={wheels}"),
+    ]
+    write_image(archive, "python:3.13-slim", files, scripts, {"Env": variables})
+
+
+def _list_wheel_libraries() -> list[Path]:
+    """Return the libraries that wheels expect on every Linux, and that Python may not need."""
+    folder = Path("/usr/lib", sysconfig.get_config_var("MULTIARCH"))
+    names = ("libgcc_s.so.1", "libstdc++.so.6", "libpthread.so.0", "libdl.so.2", "librt.so.1")
+    return [folder / name for name in names]
