@@ -12,6 +12,7 @@ from typing import Any, TypeAlias, TypeVar, cast
 
 from swarm import api
 from swarm.compose.service_spec import CONDITIONS
+from swarm.compose.traefik import DOMAINS_KEY, split_domains
 from swarm.compose.yaml_text import dump_plain
 from swarm.model.defaults import FILE_MODE, with_defaults
 from swarm.model.docker import enum_names
@@ -54,12 +55,14 @@ class _Writer:
         }
 
     def write_service(self, spec: api.ServiceSpec) -> _Section:
+        spec, domains = split_domains(spec)
         container = spec.task.container
         secrets = [(one.secret_name, one.file) for one in container.secrets]
         configs = [(one.config_name, one.file) for one in container.configs]
         return _write_container(container) | _section(
             container_name=spec.annotations.labels.get(CONTAINER_NAME_LABEL),
             ports=list(map(_write_port, spec.endpoint.ports)),
+            **{DOMAINS_KEY: domains},
             **self._write_networks(spec),
             volumes=list(map(self._write_mount, container.mounts)),
             secrets=[self._write_file("secrets", *one) for one in secrets],

@@ -22,7 +22,6 @@ from swarm.compose.networks import parse_references
 from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
-from swarm.compose.traefik import recommend_lbswarm
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, at_path
 from swarm.model.defaults import LOG_DRIVER
 from swarm.model.placeholders import escape_foreign_templates
@@ -62,7 +61,6 @@ def service_spec(
         spec.annotations.labels[CONTAINER_NAME_LABEL] = container_name
     apply_restart(spec.task, fields, _default_restart(node, container, project.dialect, completes))
     apply_deploy(spec, fields)
-    notes += recommend_lbswarm(spec, fields)
     apply_ports(spec, fields, notes)
     apply_mounts(spec.task.container, fields, project, names, notes)
     apply_host_access(spec.task.container, fields, project, notes)

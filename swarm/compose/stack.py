@@ -19,6 +19,7 @@ from swarm.compose.project import Note, Project, RelativePath
 from swarm.compose.references import dependency_order
 from swarm.compose.secrets_configs import build_secrets, owned_specs
 from swarm.compose.service_spec import image_of, service_spec
+from swarm.compose.traefik import apply_domains, check_unique_domains, recommend_lbswarm
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
@@ -86,11 +87,17 @@ class Stack:
     relative_paths: dict[str, RelativePath]
     own_paths: dict[str, RelativePath]
     home: str
+    # Maps a service's name in the cluster to the domains in its `x-domains`, with their places.
+    domains: dict[str, dict[str, Place]]
 
     @property
     def names(self) -> list[str]:
         """The services' names in the cluster."""
         return [spec.annotations.name for spec in self.services]
+
+    def list_domains(self) -> list[tuple[str, str, Place]]:
+        """Return the service, the domain and the place of each entry of `x-domains`."""
+        return [(name, *one) for name in self.names for one in self.domains.get(name, {}).items()]
 
     def is_relative(self, mount: api.Mount) -> bool:
         return mount.type == api.MOUNT_TYPE_BIND and mount.source in self.relative_paths
@@ -147,6 +154,7 @@ def stack_of(project: Project, name: str) -> Stack:
     builds: list[Build] = []
     workflows: dict[str, Workflow] = {}
     container_by_service: dict[str, api.ContainerSpec] = {}
+    domains: dict[str, dict[str, Place]] = {}
     completing = _awaited_services(project.services)
     for key in dependency_order(project.services):
         node = project.services[key]
@@ -162,11 +170,13 @@ def stack_of(project: Project, name: str) -> Stack:
             node = node.without("pull_policy")
         spec, found = service_spec(key, node, project, names, completes=key in completing)
         services.append(spec)
-        notes += found
+        domains[spec.annotations.name] = apply_domains(spec, fields)
+        notes += [*recommend_lbswarm(spec, fields), *found]
         if project.dialect is Dialect.COMPOSE:
             # `volumes_from` implies a dependency, so the other services are already converted.
             apply_volumes_from(spec.task.container, fields, container_by_service, notes)
             container_by_service[key] = spec.task.container
+    check_unique_domains(services, domains)
     secrets = owned_specs(api.SecretSpec, project, names, notes)
     configs = owned_specs(api.ConfigSpec, project, names, notes)
     networks = parse_networks(services, project, names, notes)
@@ -191,6 +201,7 @@ def stack_of(project: Project, name: str) -> Stack:
         dict(project.relative_paths),
         project.own_paths,
         project.home,
+        domains,
     )
 
 

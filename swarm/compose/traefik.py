@@ -1,27 +1,94 @@
-"""Recommends the label that keeps Traefik from sending requests to tasks that have stopped."""
+"""Read a service's `x-domains`, and recommend a label to people who write Traefik's labels."""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 
 from swarm import api
+from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
-from swarm.model.ports import uses_traefik
+from swarm.compose.tree import as_listing, as_text, at_path
+from swarm.model.messages import copy_with
+from swarm.model.ports import parse_port_range, uses_traefik
+from swarm.model.traefik import short_form
+from swarm.model.traefik.domains import PUBLIC_NETWORK
+
+DOMAINS_KEY = "x-domains"
+
+
+def apply_domains(spec: api.ServiceSpec, fields: Fields) -> dict[str, Place]:
+    """Add `x-domains` to a finished spec, and return each domain's place. Raise ComposeError.
+
+    A domain's last entry wins, so that an override file can change its port.
+    """
+    path = fields.path_of(DOMAINS_KEY)
+    if misplaced := at_path(fields.node, ("deploy", DOMAINS_KEY)):
+        raise ComposeError(misplaced.place, f"{DOMAINS_KEY} is under deploy. Move it to {path}.")
+    port_by_domain: dict[str, int] = {}
+    place_by_domain: dict[str, Place] = {}
+    for item in as_listing(fields.node.get(DOMAINS_KEY), path):
+        text = as_text(item, f"Each entry of {path}")
+        try:
+            domain, port = short_form.parse_entry(text)
+            port = port or short_form.choose_port(spec, domain, _list_exposed(fields))
+        except ValueError as error:
+            raise ComposeError(item.place, f'{path} has "{text}". {error}') from None
+        port_by_domain[domain], place_by_domain[domain] = port, item.place
+    try:
+        short_form.add_domains(spec, port_by_domain)
+    except ValueError as error:
+        raise fields.error(DOMAINS_KEY, f"can't be used. {error}") from None
+    return place_by_domain
+
+
+def _list_exposed(fields: Fields) -> list[int]:
+    """Return the TCP ports in `expose`. Two ports stand for a whole range."""
+    texts = Fields(fields.node, fields.path).text_list("expose")
+    return [port for text in texts for port in parse_port_range(text.removesuffix("/tcp"))[:2]]
+
+
+def check_unique_domains(
+    specs: Iterable[api.ServiceSpec], domains: Mapping[str, Mapping[str, Place]]
+) -> None:
+    """Raise ComposeError if two services want all requests to a domain, as after `extends`."""
+    owner_by_domain: dict[str, str] = {}
+    for spec in specs:
+        name = spec.annotations.name
+        for domain, place in domains[name].items():
+            is_plain = short_form.has_plain_rule(spec, domain)
+            if is_plain and (owner := owner_by_domain.setdefault(domain, name)) != name:
+                raise ComposeError(
+                    place,
+                    f"The services {owner} and {name} both have {domain}. Remove it from one. If "
+                    f"a service inherits it, write `{DOMAINS_KEY}: !reset []` there.",
+                )
+
+
+def split_domains(spec: api.ServiceSpec) -> tuple[api.ServiceSpec, list[str]]:
+    """Return a spec without its domains, and the entries of `x-domains` that restore them."""
+    port_by_domain, bare = short_form.read_domains(spec), copy_with(spec)
+    short_form.remove_domains(bare)
+    restored = copy_with(bare)
+    with suppress(ValueError):
+        short_form.add_domains(restored, port_by_domain)
+        if port_by_domain and restored == spec:
+            del bare.task.networks[:]
+            bare.task.networks.extend(
+                one
+                for one in spec.task.networks
+                if one.network_name != PUBLIC_NETWORK or one.aliases
+            )
+            return bare, [f"{domain}:{port}" for domain, port in port_by_domain.items()]
+    return spec, []
 
 
 def recommend_lbswarm(spec: api.ServiceSpec, fields: Fields) -> list[Note]:
-    """Return a warning if Traefik would use the tasks' addresses for no reason.
-
-    Sticky sessions need these addresses, and a service in the mode dnsrr has no other.
-    """
-    labels = {key.lower(): value.lower() for key, value in spec.annotations.labels.items()}
-    if (
-        not uses_traefik(labels)
-        or spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR
-        or any(key.endswith(".lbswarm") or ".loadbalancer.sticky" in key for key in labels)
-    ):
+    """Return a warning if Traefik would send requests to tasks that have stopped."""
+    label = short_form.find_missing_lbswarm(spec)
+    if not (label and uses_traefik(spec.annotations.labels)):
         return []
-    # Traefik 3 ignores a service that mixes the older traefik.docker labels with traefik.swarm.
-    provider = "docker" if any(key.startswith("traefik.docker.") for key in labels) else "swarm"
     text = (
-        f"lacks the label traefik.{provider}.lbswarm=true. Add it, or some requests through "
-        "Traefik will fail during updates."
+        f"lacks the label {label}=true. Add it, or some requests through Traefik will fail during "
+        "updates."
     )
     return [fields.note("deploy", text)]

@@ -33,6 +33,7 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import (
     manager_channel,
 )
+from swarm.security.user_tokens import format_token
 from tests.support.users import ROOT
 from tests.support.waiting import WAIT_S
 
@@ -119,6 +120,16 @@ class OneManager:
             while is_rotating(self.store.cluster()):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         self.bundle = self.role.sign_own_certificate()
+
+    def admin_token(self) -> str:
+        assert self.alice is not None
+        credentials = api.Credentials(
+            key_pem=self.alice.key_pem,
+            certificate_pem=self.alice.certificate_pem,
+            root_certificate_pem=self.root.certificate_pem,
+            manager_addresses=[self.addresses.node_address],
+        )
+        return format_token(credentials)
 
     def admin(self) -> grpc.aio.Channel:
         assert self.alice is not None

@@ -128,7 +128,7 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
     """Derive the spec of a one-off container from a service's spec.
 
     The container is never restarted. It gets the service's published ports and network aliases only
-    if the flags ask for them.
+    if the flags ask for them. It never gets the service's routes in Traefik.
     """
     spec = api.ServiceSpec(
         annotations=original.annotations, task=original.task, depends_on=original.depends_on
@@ -139,7 +139,7 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
     )
     spec.annotations.labels.update({RUN_LABEL: "true", ONE_OFF_OF_LABEL: service})
     for label in original.annotations.labels:
-        if label == CONTAINER_NAME_LABEL or label.startswith(SCHEDULE.label):
+        if label == CONTAINER_NAME_LABEL or label.lower().startswith((SCHEDULE.label, "traefik.")):
             del spec.annotations.labels[label]
     spec.replicated.replicas = 1
     spec.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))

@@ -21,12 +21,15 @@ from swarm.cli.image.build import print_build
 from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag, warn_of_unused_timeout
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, change_lines, print_plan
 from swarm.cli.service.values import comma_separated
+from swarm.cli.service.wait import show_certificates
 from swarm.client import NotFoundError
 from swarm.client.operations.convergence import wait_for_removal
 from swarm.client.operations.plans import find_changes
 from swarm.client.operations.stack_builds import build_stack
 from swarm.client.operations.stacks import (
+    check_domains,
     fill_volumes,
+    list_awaited_domains,
     load_stack,
     plan_stack,
     read_project,
@@ -91,6 +94,7 @@ def deploy(
         raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
     read = _load_stack(session, name, **sources)
     client = session.client
+    check_domains(client, read)
     login = partial(registry_auth, session.environment) if with_registry_auth else None
     builds = [replace(b, pull=b.pull or pull, no_cache=b.no_cache or no_cache) for b in read.builds]
     read = replace(read, builds=builds)
@@ -124,6 +128,7 @@ def deploy(
         await_deployment(
             client, name, read.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
         )
+        show_certificates(client, list_awaited_domains(read), quiet=quiet, timeout_ns=wait_timeout)
     elif not (quiet or is_explicit):
         click.echo(_NOT_WAITING, err=True)
 

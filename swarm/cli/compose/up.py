@@ -33,10 +33,17 @@ from swarm.cli.framework.flags import (
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag
 from swarm.cli.service.plan import print_plan
+from swarm.cli.service.wait import show_certificates
 from swarm.client.operations.digests import pin_images
 from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import fill_volumes, plan_stack, send_stack
+from swarm.client.operations.stacks import (
+    check_domains,
+    fill_volumes,
+    list_awaited_domains,
+    plan_stack,
+    send_stack,
+)
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.stack import Stack
@@ -150,6 +157,10 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
         return foreground.run()
     if not flags["no_start"]:
         startup.wait(options.session.client, stack.names, flags["wait_timeout"])
+        domains = list_awaited_domains(stack) if flags["wait"] else ()
+        show_certificates(
+            options.session.client, domains, quiet=flags["quiet"], timeout_ns=flags["wait_timeout"]
+        )
     return 0
 
 
@@ -204,6 +215,7 @@ class Deployment:
         Raise SwarmError if the project's name is too long, or if a build or a pull fails.
         """
         _check_project_name(stack)
+        check_domains(session.client, stack)
         if not flags.get("plan"):
             provide_images(session, stack, flags)
         before = read_states(session.client, services_of(session.client, stack.name))

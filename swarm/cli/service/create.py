@@ -18,6 +18,7 @@ from swarm.cli.service.spec import create_spec
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import report_change
 from swarm.client.operations.digests import pin_images
+from swarm.client.operations.domains import require_https
 from swarm.client.operations.names import random_name
 from swarm.client.registry_logins import registry_auth
 from swarm.compose import envfile
@@ -41,6 +42,8 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     flags["env"] = read_env_flags(flags, session.environment)
     flags["name"] = flags["name"] or random_name()
     spec = create_spec(flags, image, command)
+    if domains := dict(flags["domain"]):
+        require_https(session.client, "--domain")
     auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
     if not flags["no_resolve_image"]:
         print_warnings(pin_images(session.client, [spec], {}, lambda _: auth))
@@ -49,7 +52,7 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
         change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
         return show_plan(session.client, [change], flags["format"])
     answer = session.client.services.create(spec, registry_auth=auth)
-    report_change(session.client, answer.service.service.id, answer, flags)
+    report_change(session.client, answer.service.service.id, answer, flags, domains=domains)
     return None
 
 

@@ -39,6 +39,7 @@ from swarm.model.docker import enum_names
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.restart import parse_restart
 from swarm.model.generic_resources import parse_reservation
+from swarm.model.traefik.short_form import parse_entry
 from swarm.model.units import NS_PER_SECOND, format_duration
 
 # Bit masks that say which commands accept a flag.
@@ -110,6 +111,7 @@ CAPABILITY = Value("list", values.parse_capability)
 _CHECK_TIME = Value("duration", values.parse_positive_duration)
 _COMMAND = Value("command", values.parse_command)
 _COUNT = values.int_between(0, 2**32 - 1)
+_DOMAIN = Value("domain", parse_entry)
 _HOST = Value("list", values.parse_host)
 _LABEL = Value("list", values.parse_label)
 _NAMESPACE = Value("string", values.parse_namespace_mode)
@@ -236,6 +238,10 @@ FLAGS: tuple[Flag, ...] = (
     ListFlag("--publish -p", "endpoint.ports", PORT, ALL, "Publish a port as a node port",
              item="a published port", rm_by="target port (80 for 8080:80)", rm_parser=PORT,
              convert=chain[Any].from_iterable, update=merge.ports),
+    ListFlag("--domain", "", _DOMAIN, CREATE,
+             "Serve a container's port under a domain, with HTTPS (DOMAIN[:PORT])"),
+    ListFlag("--domain-add", "", _DOMAIN, UPDATE, "Add or update a domain (DOMAIN[:PORT])"),
+    ListFlag("--domain-rm", "", _DOMAIN, UPDATE, "Remove a domain"),
     Flag("--endpoint-mode", "endpoint.mode", STRING, SERVICE, "Endpoint mode (vip or dnsrr)",
          default='"vip"', convert=lambda text: enum_names.ENDPOINT_MODE.value_of(text.lower())),
     Flag("--hostname", "task.container.hostname", STRING, SERVICE, "Container hostname"),

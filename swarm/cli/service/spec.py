@@ -7,7 +7,7 @@ empty tuple if it is repeatable. Invalid values and combinations raise CliError.
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -23,6 +23,7 @@ from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError
 from swarm.model.ports import format_port_range, group_ports
 from swarm.model.security_options import parse_security_options
+from swarm.model.traefik.short_form import choose_port, read_domains, replace_domains
 
 Flags = Mapping[str, Any]
 _NO_REPLICAS = "replicas can only be used with replicated or replicated-job mode"
@@ -39,6 +40,7 @@ def create_spec(flags: Flags, image: str, command: Sequence[str]) -> api.Service
     spec = api.ServiceSpec(annotations=api.Annotations(), task=task, endpoint=api.EndpointSpec())
     _set_mode(spec, flags["mode"], flags["replicas"], flags["max_concurrent"])
     apply_flags(spec, flags, CREATE)
+    _change_domains(spec, dict(flags["domain"]), ())
     return spec
 
 
@@ -53,6 +55,7 @@ def update_spec(spec: api.ServiceSpec, flags: Flags) -> api.ServiceSpec:
     if flags["force"]:
         new.task.force_update += 1
     apply_flags(new, flags, UPDATE)
+    _change_domains(new, dict(flags["domain_add"]), dict(flags["domain_rm"]))
     return new
 
 
@@ -83,7 +86,8 @@ def apply_flags(spec: api.ServiceSpec, flags: Flags, command: int) -> None:
 
 def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
     """Return the removal flags that match nothing in `spec`, such as "--env-rm A"."""
-    unmatched: list[str] = []
+    domains = read_domains(spec)
+    unmatched = [f"--domain-rm {name}" for name, _ in flags["domain_rm"] if name not in domains]
     for flag in FLAGS:
         # Skip generic resources, because removing an unknown one already raises an error.
         if isinstance(flag, ListFlag) and flag.commands & UPDATE and flag.key != "generic_resource":
@@ -114,6 +118,22 @@ def suggest_port_removals(spec: api.ServiceSpec, flags: Flags) -> Iterator[str]:
                 "--publish-rm takes the target port, which is the one in the container. To remove "
                 f"{published}:{target}/{protocol}, use --publish-rm {value}"
             )
+
+
+def _change_domains(
+    spec: api.ServiceSpec, added: Mapping[str, int], removed: Collection[str]
+) -> None:
+    """Add and remove domains. `added` maps each one to its port, or to 0 if it has none."""
+    if not (added or removed):
+        return
+    old = read_domains(spec)
+    new = {domain: port for domain, port in old.items() if domain not in removed}
+    try:
+        for domain, port in added.items():
+            new[domain] = port or old.get(domain) or choose_port(spec, domain, old.values())
+        replace_domains(spec, new)
+    except ValueError as error:
+        raise CliError(str(error)) from None
 
 
 def _apply_flag(spec: api.ServiceSpec, flag: Flag, flags: Flags, command: int) -> None:

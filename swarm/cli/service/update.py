@@ -20,6 +20,7 @@ from swarm.cli.service.spec import removals_without_effect, suggest_port_removal
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import report_change
 from swarm.client.operations.digests import pin_new_image
+from swarm.client.operations.domains import require_https
 from swarm.client.operations.services import change_service, plan_change, scale_service
 from swarm.client.registry_logins import registry_auth
 
@@ -46,6 +47,8 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
             raise CliError("other flags may not be combined with --rollback")
         return _roll_back(session, service, flags)
     flags["env_add"] = resolve_env(flags["env_add"], session.environment)
+    if domains := dict(flags["domain_add"]):
+        require_https(session.client, "--domain-add")
     login = partial(registry_auth, session.environment) if flags["with_registry_auth"] else None
     warnings: list[str] = []
     keeps_tasks = False
@@ -75,7 +78,7 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
         return None
     answer = change_service(session.client, service, change, check_index=check_index, login=login)
     print_warnings(warnings)
-    report_change(session.client, service, answer, flags, scaling=keeps_tasks)
+    report_change(session.client, service, answer, flags, scaling=keeps_tasks, domains=domains)
     return None
 
 

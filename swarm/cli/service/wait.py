@@ -15,8 +15,10 @@ from swarm.cli.service.change_flags import wait_limit_s, warn_of_unused_timeout
 from swarm.client import Client
 from swarm.client.operations.convergence import check_stopped, wait_for_service, wait_for_services
 from swarm.client.operations.deployment_monitor import describe_halted_update
+from swarm.client.operations.domains import CERTIFICATE_TIMEOUT_S, wait_for_certificates
 from swarm.client.operations.progress import Convergence
 from swarm.model.modes import is_scaled_to_zero
+from swarm.model.traefik.short_form import list_certified
 from swarm.model.updates import is_rolling_back
 
 
@@ -27,14 +29,20 @@ def report_change(
     flags: Mapping[str, Any],
     *,
     scaling: bool = False,
+    domains: Collection[str] = (),
 ) -> None:
-    """Print the manager's warnings, then wait for the service unless --detach is given."""
+    """Print the manager's warnings, then wait for the service unless --detach is given.
+
+    Also wait for the certificates of `domains`.
+    """
     view, quiet, timeout_ns = answer.service, flags["quiet"], flags["wait_timeout"]
     print_warnings(answer.warnings)
     click.echo(name)
     warn_of_unused_timeout(timeout_ns, detach=flags["detach"])
     if not flags["detach"]:
         show_progress(client, view, name, quiet=quiet, timeout_ns=timeout_ns, scaling=scaling)
+        awaited = [domain for domain in list_certified(view.spec) if domain in domains]
+        show_certificates(client, awaited, quiet=quiet, timeout_ns=timeout_ns)
     elif scaling:
         print_warnings(describe_halted_update(view.service))
 
@@ -109,6 +117,19 @@ def show_stack_progress(
             f"For the whole stack, run `swarmctl stack promote {stack}` or "
             f"`swarmctl stack abort {stack}`."
         )
+
+
+def show_certificates(
+    client: Client, domains: Collection[str], *, quiet: bool, timeout_ns: int | None
+) -> None:
+    """Wait until the domains have certificates, or raise SwarmError."""
+    timeout_s = min(wait_limit_s(timeout_ns) or CERTIFICATE_TIMEOUT_S, CERTIFICATE_TIMEOUT_S)
+    if domains and not quiet:
+        click.echo(f"Waiting up to {timeout_s:g}s for certificates")
+    with explain_interrupt("service logs traefik_certificates"):
+        for domain, end in wait_for_certificates(client, domains, timeout_s):
+            if not quiet:
+                click.echo(f"https://{domain} has a certificate, valid until {end:%Y-%m-%d}.")
 
 
 def new_display(*, quiet: bool) -> ProgressDisplay:

@@ -15,6 +15,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import read_file
 from swarm.client.operations.convergence import wait_for_services
 from swarm.client.operations.digests import keep_image, pin_images
+from swarm.client.operations.domains import require_https, wait_for_certificates
 from swarm.client.operations.images import find_image
 from swarm.client.operations.imports import import_files
 from swarm.client.operations.project_files import resolve_files
@@ -30,6 +31,7 @@ from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
 from swarm.model.reference import is_demo
 from swarm.model.stacks import IMAGE_LABEL, STACK_NAME
+from swarm.model.traefik.short_form import list_certified
 from swarm.model.updates import is_rolling_back
 
 # The loader is imported on first use, because its libraries for YAML and schemas load slowly.
@@ -60,6 +62,7 @@ def deploy_stack(
     With `prune`, remove its services that the files no longer have. `login` returns the registry
     credentials for an image. `imports` are relative paths to copy into volumes, as with `--import`.
     """
+    check_domains(client, stack)
     files = resolve_files(client, stack, imports)
     notes = format_notes([*stack.notes, *files.notes])
     warnings = [*notes, *resolve_images(client, stack, "always", login)]
@@ -83,6 +86,7 @@ def plan_stack(
     `resolve` is the value of `--resolve-image`, or None to leave pulled images as they are.
     Pass `files` if you have called `resolve_files` already.
     """
+    check_domains(client, stack)
     stack = replace(stack, services=[*map(copy_with, stack.services)], secrets=[*stack.secrets])
     warnings: list[str] = []
     if files is None:
@@ -101,6 +105,18 @@ def plan_stack(
         if (image := planned.new_service.task.container.image).endswith(UNBUILT_ID):
             planned.new_service.task.container.image = f"{image.partition('@')[0]} (new build)"
     return answer, warnings
+
+
+def check_domains(client: Client, stack: Stack) -> None:
+    """Raise SwarmError if the stack has `x-domains`, but the cluster can't serve them."""
+    for _, domain, place in stack.list_domains()[:1]:
+        require_https(client, f"{place}: The domain {domain}", stack.networks)
+
+
+def list_awaited_domains(stack: Stack) -> list[str]:
+    """Return the domains in `x-domains` that get a certificate."""
+    certified = {domain for spec in stack.services for domain in list_certified(spec)}
+    return sorted(certified.intersection(domain for _, domain, _ in stack.list_domains()))
 
 
 def _plan_request(
@@ -132,7 +148,8 @@ def fill_volumes(
 def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None) -> None:
     """Wait until the stack's services have converged and its jobs have completed.
 
-    Raise SwarmError as soon as one of them fails, or after `timeout_s`.
+    Raise SwarmError as soon as one of them fails, or after `timeout_s`. The certificates for
+    `x-domains` then get two more minutes.
     """
     views = services_of(client, stack.name)
     rolled_back = {v.service.name for v in views if is_rolling_back(v.service)}
@@ -141,6 +158,7 @@ def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None)
     changes = client.stacks.deploy(request).changes if rolled_back else ()
     wanted = rolled_back.intersection(service_names(changes, api.STACK_ACTION_UNCHANGED))
     wait_for_services(client, stack.names, timeout_s=timeout_s, rollback_requested=wanted)
+    list(wait_for_certificates(client, list_awaited_domains(stack)))
 
 
 def service_names(
@@ -189,6 +207,10 @@ def locate_errors(stack: Stack) -> Generator[None]:
     try:
         yield
     except SwarmError as error:
+        words = " ".join(word.rstrip(".") for word in re.findall(r"[\w.-]+", error.reason.lower()))
+        for service, domain, place in stack.list_domains():
+            if f" service {service.lower()} " in f" {words} " and domain in words.split():
+                raise type(error)(f"{place}: {error.reason}") from None
         named = _OBJECT_NAME.match(error.reason)
         if named is None or named[0] not in stack.places:
             raise

@@ -13,7 +13,12 @@ from swarm.client.operations import services
 from swarm.client.operations import transfer_previews as previews
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
-from swarm.client.operations.stacks import deploy_request, locate_errors, resolve_images
+from swarm.client.operations.stacks import (
+    check_domains,
+    deploy_request,
+    locate_errors,
+    resolve_images,
+)
 from swarm.compose.project import format_notes
 from swarm.compose.stack import Stack
 from swarm.gateways.dashboard import definitions
@@ -151,6 +156,7 @@ def _refuse_viewer(client: Client) -> None:
 
 
 def _plan_deployment(client: Client, stack: Stack, warnings: list[str], *, prune: bool) -> Change:
+    check_domains(client, stack)
     request = api.PlannedChange(deploy_stack=deploy_request(stack, prune=prune))
     with locate_errors(stack):
         return _plan_request(client, request, [*format_notes(stack.notes), *warnings])

@@ -12,7 +12,6 @@ from typing import Any
 from swarm import api
 from swarm.client.operations.history import describe_result, find_differences
 from swarm.client.operations.plans import VERB_BY_ACTION
-from swarm.gateways.dashboard.addresses import describe_certificate, find_urls, is_of_certificates
 from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition, is_blocked, list_kinds
 from swarm.model.containers import is_container
@@ -39,6 +38,7 @@ from swarm.model.schedules import (
     state_name,
 )
 from swarm.model.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
+from swarm.model.traefik.addresses import describe_certificate, find_urls, is_of_certificates
 from swarm.model.units import NS_PER_MS, ellipsis
 from swarm.model.updates import awaited_to_complete, describe_canary, has_canary, writes_data
 from swarm.model.users import describe_rights, role_name

@@ -32,6 +32,7 @@ from swarm.client import SwarmError
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.service import ports_to_json, service_spec_to_json
 from swarm.model.ports import format_ports
+from swarm.model.traefik.short_form import read_domains
 from tests.support.paths import ROOT
 
 
@@ -532,3 +533,34 @@ def test_publish_rm_with_an_address_keeps_the_others() -> None:
 
 def test_mount_takes_a_subpath() -> None:
     assert parse_mount("src=data,dst=/x,volume-subpath=a/b").volume_subpath == "a/b"
+
+
+def with_domain(*words: str) -> api.ServiceSpec:
+    flags = flags_of(create, "--name", "web", "--domain", "a.org:80", *words, "demo:1")
+    return create_spec(flags, "demo:1", ())
+
+
+def test_domains_are_added_moved_and_removed() -> None:
+    spec = updated(with_domain(), "--domain-add", "b.org")
+    assert read_domains(spec) == {"a.org": 80, "b.org": 80}
+    spec = updated(spec, "--domain-add", "b.org:81")
+    assert read_domains(spec) == {"a.org": 80, "b.org": 81}
+    assert updated(spec, "--domain-rm", "B.org") == with_domain()
+    words = "--domain-rm", "a.org", "--domain-rm", "b.org", "--domain-rm", "c.org"
+    assert not updated(spec, *words).annotations.labels
+    assert removals_without_effect(spec, flags_of(update, *words, "web")) == ["--domain-rm c.org"]
+
+
+@pytest.mark.parametrize(
+    ("label", "change"),
+    [
+        ("web-80.middlewares=auth", "--domain-add=a.org:81"),
+        ("other.service=web-80", "--domain-rm=a.org"),
+        ("web-80.rule=Host(`a.org`) && Path(`/a`)", "--domain-add=b.org"),
+        ("web-80.rule=(Host(`a.org`) || Host(`b.org`)) && Path(`/a`)", "--domain-rm=b.org"),
+    ],
+)
+def test_domain_change_never_drops_an_own_label(label: str, change: str) -> None:
+    spec = updated(with_domain(), "--label-add", f"traefik.http.routers.{label}")
+    with pytest.raises(CliError, match="label"):
+        updated(spec, change)

@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.gateways.certificates.orders import Progress
 from swarm.gateways.certificates.store import _describe
-from swarm.gateways.dashboard.addresses import describe_certificate, find_urls
+from swarm.model.traefik.addresses import describe_certificate, find_urls
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,76 @@
+"""Check that the cluster can serve domains, and wait for their certificates."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Iterator
+from datetime import UTC, datetime
+
+from swarm import api
+from swarm.client import Client, SwarmError
+from swarm.client.operations.runs import limit_time
+from swarm.model.traefik.addresses import describe_certificate, is_of_certificates
+from swarm.model.traefik.domains import CERTIFICATES_NETWORK, PUBLIC_NETWORK
+from swarm.model.units import NS_PER_SECOND, blank_unprintable
+
+# The certificate service makes three attempts in this time.
+CERTIFICATE_TIMEOUT_S = 120.0
+# Traefik asks for certificates every three seconds, and may delay a change by two more.
+_TRAEFIK_DELAY_S = 5.0
+
+
+def require_https(client: Client, subject: str, created: Iterable[api.NetworkSpec] = ()) -> None:
+    """Raise SwarmError unless the networks of the add-on https exist, or are in `created`."""
+    specs = (*created, *(network.spec for network in client.networks.list()))
+    if not {PUBLIC_NETWORK, CERTIFICATES_NETWORK} <= {spec.annotations.name for spec in specs}:
+        raise SwarmError(
+            f"{subject} needs the add-on https, which this cluster doesn't have. Run `swarmctl "
+            "addon enable https` as an admin."
+        )
+
+
+def wait_for_certificates(
+    client: Client, domains: Collection[str], timeout_s: float = CERTIFICATE_TIMEOUT_S
+) -> Iterator[tuple[str, datetime]]:
+    """Yield each domain with the end of its certificate, as soon as it has a valid one.
+
+    After `timeout_s`, raise SwarmError with the authority's last errors.
+    """
+    if not domains:
+        return
+    remark_by_missing = dict.fromkeys(domains, "The certificate service has reported nothing.")
+    newest_s = 0.0
+    with limit_time(client, timeout_s) as watching:
+        for config in _watch_certificate_configs(watching):
+            status = describe_certificate(config.spec.annotations)
+            if status is None or (domain := status["domain"]) not in remark_by_missing:
+                continue
+            if (until_s := status["validUntil"] / 1000) <= time.time():
+                remark_by_missing[domain] = status["remark"] or "The last one has expired."
+                continue
+            del remark_by_missing[domain]
+            newest_s = max(newest_s, config.meta.updated_at_ns / NS_PER_SECOND)
+            yield domain, datetime.fromtimestamp(until_s, UTC)
+            if not remark_by_missing:
+                break
+    if remark_by_missing:
+        lines = [
+            f"https://{domain} has no certificate. {blank_unprintable(remark)}"
+            for domain, remark in remark_by_missing.items()
+        ]
+        advice = (
+            "Nothing was rolled back. Check that the domain leads to port 80 of your nodes. An "
+            "admin finds more in `swarmctl service logs traefik_certificates`."
+        )
+        raise SwarmError("\n".join([*lines, advice]))
+    # The caller's next step may be a request to the site.
+    age_s = max(time.time() - newest_s, 0)
+    time.sleep(max(_TRAEFIK_DELAY_S - age_s, 0))
+
+
+def _watch_certificate_configs(client: Client) -> Iterator[api.Config]:
+    """Yield the certificate service's configs, now and on each change. All roles see the labels."""
+    for answer in client.cluster.watch(api.WatchRequest(tables=[api.TABLE_CONFIG])):
+        for event in answer.events:
+            if not event.deleted and is_of_certificates(event.object.config.spec.annotations):
+                yield event.object.config

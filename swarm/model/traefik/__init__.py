@@ -1,0 +1,1 @@
+"""The labels with which services ask Traefik for routes and certificates."""

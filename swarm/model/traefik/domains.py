@@ -1,0 +1,21 @@
+"""The names that the add-on https serves, and the networks that it creates."""
+
+import re
+
+PUBLIC_NETWORK = "traefik-public"
+CERTIFICATES_NETWORK = "traefik-certificates"
+
+# gateways/certificates/domains.py has the same pattern, because its image lacks this package.
+_DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+# A domain's last part must start with a letter, which excludes IP addresses.
+_DOMAIN = re.compile(rf"(?=.{{,253}}\Z)(?:{_DNS_LABEL}\.)+(?=[a-z]){_DNS_LABEL}")
+
+
+def is_domain(name: str) -> bool:
+    """Return True if the name can get a certificate. It has no capitals and no dot at its end."""
+    return _DOMAIN.fullmatch(name) is not None
+
+
+def to_traefik_name(name: str) -> str:
+    """Return a stack's or a service's name as a part of a label's key, which can't have dots."""
+    return name.replace(".", "-")

@@ -1,0 +1,85 @@
+"""Commands wait for their domains' certificates. The tests write the statuses themselves."""
+
+import asyncio
+from collections.abc import Callable
+
+import pytest
+
+from swarm import api
+from swarm.cli.main import main
+from swarm.client import Client, SwarmError
+from swarm.client.operations import domains
+from swarm.gateways.certificates.orders import Progress
+from swarm.gateways.certificates.store import _describe
+from tests.support.one_manager import OneManager, manager
+
+__all__ = ["manager"]
+
+FILE = "services:\n  web:\n    image: swarm/demo\n    scale: 0\n    x-domains: [a.org:80]\n"
+YEAR_2100_S = 4102444800
+COMMANDS = (
+    "stack deploy --detach=false -c compose.yaml shop",
+    "compose -p shop up --wait",
+    "service update --domain-add a.org:80 shop_web",
+)
+
+
+def write_status(client: Client, domain: str, **progress) -> None:
+    labels = {"swarm.certificate": domain, "status": _describe(Progress(domain, "", **progress))}
+    annotations = api.Annotations(name=f"certificates.{domain}", labels=labels)
+    client.configs.create(api.ConfigSpec(annotations=annotations, data=b"-"))
+
+
+@pytest.fixture
+def swarmctl(manager: OneManager, tmp_path, monkeypatch, capfd) -> Callable:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("SWARM_HOST", raising=False)
+    monkeypatch.setenv("SWARM_TOKEN", manager.admin_token())
+    monkeypatch.setattr(domains, "_TRAEFIK_DELAY_S", 0)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "compose.yaml").write_text(FILE)
+    return lambda line: (main(line.split()), "".join(capfd.readouterr()))
+
+
+async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -> None:
+    def run() -> None:
+        for line in (*COMMANDS, "service create --domain a.org:80 swarm/demo"):
+            assert "`swarmctl addon enable https`" in swarmctl(line)[1]
+        assert "compose.yaml:5: The domain a.org" in swarmctl(f"{COMMANDS[0]} --plan")[1]
+        for name in ("traefik-public", "traefik-certificates"):
+            swarmctl(f"network create {name}")
+
+        write_status(client, "a.org", valid_until=1, error="No A record.")
+        with monkeypatch.context() as patch:
+            # This watch ends after the first statuses, as if the time were up.
+            patch.setattr(domains, "_watch_certificate_configs", lambda c: c.configs.list())
+            for line in (COMMANDS[0], *COMMANDS):
+                code, text = swarmctl(line)
+                assert "https://a.org has no certificate. No A record." in text
+                assert code == 1
+
+        client.configs.remove("certificates.a.org")
+        write_status(client, "a.org", valid_until=YEAR_2100_S)
+        for line in COMMANDS:
+            code, text = swarmctl(line)
+            assert "https://a.org has a certificate, valid until 2100-01-01." in text
+            assert code == 0
+
+    with Client.from_env() as client:
+        await asyncio.to_thread(run)
+
+
+async def test_lowest_role_sees_certificates_arrive(swarmctl) -> None:
+    def run() -> None:
+        spec = api.UserSpec(annotations=api.Annotations(name="vi"), role=api.USER_ROLE_VIEWER)
+        with Client.from_env({"SWARM_TOKEN": client.users.create(spec)}) as viewer:
+            with pytest.raises(SwarmError, match="has reported nothing"):
+                list(domains.wait_for_certificates(viewer, ["a.org"], timeout_s=0.1))
+            arrivals = domains.wait_for_certificates(viewer, ["a.org", "b.org"])
+            for domain in ("b.org", "a.org"):
+                write_status(client, domain, valid_until=YEAR_2100_S)
+                assert next(arrivals)[0] == domain
+            assert not list(arrivals)
+
+    with Client.from_env() as client:
+        await asyncio.to_thread(run)
