@@ -23,6 +23,8 @@ from swarm.model.docker.json_values import Json
 from swarm.model.limits import FORMER_ROOTS_MAX
 from swarm.model.roots import root_by_id
 from swarm.model.times import fixed_nano
+from swarm.model.traefik.domains import PUBLIC_NETWORK
+from swarm.model.traefik.rules import ANY_HOST, normalize_host
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.users import describe_rights, format_ports, role_name
 
@@ -35,6 +37,7 @@ _USER_COLUMNS = (
     Column("Stacks", "STACKS"),
     Column("Networks", "NETWORKS"),
     Column("Ports", "PORTS"),
+    Column("Domains", "DOMAINS"),
     Column("HostAccess", "HOST ACCESS"),
     Column("Tokens", "TOKENS"),
 )
@@ -66,6 +69,7 @@ def _parse_ports(text: str) -> api.PortRange:
 
 _ROLE = flags.Value("role", _parse_role)
 _PORTS = flags.Value("ports", _parse_ports)
+_DOMAIN = flags.Value("domain", normalize_host)
 _token_options = flags.option_group(
     click.option(
         "--description", type=flags.STRING, default="", help="Say what the token is used for"
@@ -89,6 +93,7 @@ user.add_command(remove_command("user", lambda client, name: client.users.remove
 @flags.list_option("--stack", help="Give the user a stack, or all that match a prefix like 'pr-*'")
 @flags.list_option("--network", help="Let the user's services join a network outside their stacks")
 @flags.list_option("--publish", type=_PORTS, help="Let them publish a port, or a range of ports")
+@flags.list_option("--domain", type=_DOMAIN, help="Let them serve a domain, or '*.example.com'")
 @flags.docker_bool_option("--host-access", help=_HOST_ACCESS_HELP)
 @_token_options
 @click.argument("name", metavar="USER")
@@ -100,6 +105,7 @@ def create(
     stack: Sequence[str],
     network: Sequence[str],
     publish: Sequence[api.PortRange],
+    domain: Sequence[str],
     host_access: bool,
     description: str,
     expiry: int | None,
@@ -110,6 +116,7 @@ def create(
         stacks=stack,
         networks=network,
         ports=publish,
+        domains=domain or ([ANY_HOST] if PUBLIC_NETWORK in network else []),
         host_access=host_access,
     )
     users = session.client.users
@@ -125,6 +132,8 @@ def create(
 @flags.list_option("--network-rm", help="Take a network away")
 @flags.list_option("--publish-add", type=_PORTS, help="Let them publish a port, or a range")
 @flags.list_option("--publish-rm", type=_PORTS, help="Take a port or a range away")
+@flags.list_option("--domain-add", type=_DOMAIN, help="Let them serve a domain, or '*.example.com'")
+@flags.list_option("--domain-rm", type=_DOMAIN, help="Take a domain away")
 @flags.docker_bool_option("--host-access", default=None, help=_HOST_ACCESS_HELP)
 @click.argument("reference", metavar="USER")
 @click.pass_obj
@@ -138,6 +147,8 @@ def update(
     network_rm: Sequence[str],
     publish_add: Sequence[api.PortRange],
     publish_rm: Sequence[api.PortRange],
+    domain_add: Sequence[str],
+    domain_rm: Sequence[str],
     host_access: bool | None,
 ) -> None:
     def attempt() -> tuple[api.UserSpec, api.UserSpec]:
@@ -152,6 +163,7 @@ def update(
             stacks=_change_list("--stack-rm", stacks, stack_add, stack_rm),
             networks=_change_list("--network-rm", kept.networks, network_add, network_rm),
             ports=_change_list("--publish-rm", kept.ports, publish_add, publish_rm),
+            domains=_change_list("--domain-rm", kept.domains, domain_add, domain_rm),
             host_access=kept.host_access if host_access is None else host_access,
         )
         return old, session.client.users.update(found.id, found.meta.version, spec).spec
@@ -159,10 +171,13 @@ def update(
     old, spec = retry_on_conflict(attempt)
     click.echo(reference)
     click.echo(f"Rights {'now' if spec != old else 'as before'}: {describe_rights(spec)}", err=True)
-    warnings = _find_warnings(session.client, spec) if host_access or network_add else []
+    has_more = host_access or network_add or domain_add
+    warnings = _find_warnings(session.client, spec) if has_more else []
     is_demoted = role == api.USER_ROLE_VIEWER != old.role
     if network_rm or publish_rm or host_access is False or is_demoted:
         warnings.append("The user's running services keep what they have, until you update them.")
+    if domain_rm:
+        warnings.append("A stack that serves this domain keeps it, until you remove it there.")
     print_warnings(warnings)
 
 
@@ -249,9 +264,20 @@ def _find_warnings(client: Client, spec: api.UserSpec) -> list[str]:
     networks = client.networks.list() if spec.networks else ()
     existing = {network.spec.annotations.name for network in networks}
     warnings = [f"There is no network {n} yet." for n in spec.networks if n not in existing]
+    name = spec.annotations.name
+    if ANY_HOST in spec.domains:
+        warnings.append(
+            f"{name} may take any domain that nobody has. To limit that, run "
+            f"`swarmctl user update --domain-rm '*' --domain-add DOMAIN {name}`."
+        )
+    if spec.domains and not spec.networks:
+        warnings.append(
+            "A domain needs the proxy's network. Run "
+            f"`swarmctl user update --network-add {PUBLIC_NETWORK} {name}`."
+        )
     if spec.host_access:
         warnings.append(
-            f"With host access, {spec.annotations.name} can become root on every node. The limit "
+            f"With host access, {name} can become root on every node. The limit "
             "to stacks then only prevents accidents."
         )
     return warnings
@@ -276,6 +302,7 @@ def _to_row(row: api.User) -> dict[str, object]:
         "Stacks": ",".join(row.spec.stacks),
         "Networks": ",".join(row.spec.networks),
         "Ports": ",".join(map(format_ports, row.spec.ports)),
+        "Domains": ",".join(row.spec.domains),
         "HostAccess": row.spec.host_access,
         "Tokens": sum(one.expires_at_ns > time.time_ns() for one in row.tokens),
     }
@@ -318,6 +345,7 @@ def _to_json(row: api.User) -> Json:
         "Stacks": list(row.spec.stacks),
         "Networks": list(row.spec.networks),
         "Ports": [format_ports(ports) for ports in row.spec.ports],
+        "Domains": list(row.spec.domains),
         "HostAccess": row.spec.host_access,
     }
     return {

@@ -27,6 +27,7 @@ class Feature(NamedTuple):
 KEPT_VOLUMES = Feature(3, "Keeping a removed service's anonymous volumes")
 STACK_BACKUPS = Feature(3, "Backing up or restoring a whole stack")
 DEFAULT_TARGET = Feature(3, "A default backup target")
+DOMAIN_OWNERS = Feature(3, "Limiting a user to domains")
 # These depend only on the two ends of a call.
 DRILL_RESTORES = Feature(3, 'The result "needs a restore"')
 QUERIED_BUILD_CONTEXTS = Feature(3, "Sending only the files that a build reads")
@@ -56,6 +57,8 @@ def features_of(request: object) -> Iterator[Feature]:
                 yield DEFAULT_TARGET
             if request.schedule or request.keep:
                 yield Feature(3, "A target's own --schedule or --keep")
+        case api.CreateUserRequest() | api.UpdateUserRequest() if set(request.spec.domains) - {"*"}:
+            yield DOMAIN_OWNERS
         case api.PruneBackupsRequest():
             yield Feature(3, "Pruning backups")
         case api.ChooseVolumesRequest() if request.service:

@@ -64,6 +64,7 @@ def describe_rights(spec: api.UserSpec) -> str:
     """Return a phrase such as "deployer of shop with network proxy and ports 8000-8099"."""
     extras = [f"network {name}" for name in spec.networks]
     extras += [f"ports {format_ports(ports)}" for ports in spec.ports]
+    extras += [f"domain {domain}" for domain in spec.domains]
     extras += ["host access"] if spec.host_access else []
     stacks = f" of {', '.join(spec.stacks)}" if spec.stacks else ""
     return role_name(spec.role) + stacks + (f" with {' and '.join(extras)}" if extras else "")

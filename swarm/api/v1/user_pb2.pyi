@@ -103,6 +103,7 @@ class UserSpec(_message.Message):
     NETWORKS_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     HOST_ACCESS_FIELD_NUMBER: _builtins.int
+    DOMAINS_FIELD_NUMBER: _builtins.int
     role: Global___UserRole.ValueType
     host_access: _builtins.bool
     """If set, the user's services may use the nodes' folders, devices and privileges."""
@@ -120,6 +121,12 @@ class UserSpec(_message.Message):
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortRange]:
         """The ports that the user's services may publish."""
 
+    @_builtins.property
+    def domains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The domains that the user's services may serve. "*.example.com" means those below example.com,
+        and "*" means all. Neither includes a domain that another stack or user has.
+        """
+
     def __init__(
         self,
         *,
@@ -129,10 +136,11 @@ class UserSpec(_message.Message):
         networks: _abc.Iterable[_builtins.str] | None = ...,
         ports: _abc.Iterable[Global___PortRange] | None = ...,
         host_access: _builtins.bool = ...,
+        domains: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "host_access", b"host_access", "networks", b"networks", "ports", b"ports", "role", b"role", "stacks", b"stacks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "domains", b"domains", "host_access", b"host_access", "networks", b"networks", "ports", b"ports", "role", b"role", "stacks", b"stacks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

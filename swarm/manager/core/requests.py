@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.manager.core import audit, rights
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error, result_of
+from swarm.manager.core.proxy_routes import ProxyRoutes
 from swarm.manager.core.store import Store, precondition
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.ids import id_from_number
@@ -73,9 +74,12 @@ def commit(
 
 
 def check_transaction(store: Store, user: api.User, transaction: api.Transaction) -> None:
-    """Raise InvalidRequest if the user may not make these changes, or if they would hide data."""
+    """Raise InvalidRequest if the user may not make these changes, or they harm data or routes."""
     rights.check_transaction(store, user, transaction)
     visible_data.check_transaction(store, transaction)
+    routes = ProxyRoutes(store)
+    for row in visible_data.new_revisions(transaction):
+        routes.claim(row)
 
 
 def earlier_success(store: Store, request_id: str) -> api.Result | None:

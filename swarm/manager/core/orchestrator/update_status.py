@@ -12,8 +12,10 @@ from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.proxy_routes import ProxyRoutes
 from swarm.manager.core.volumes.departures import find_switched_path
 from swarm.model import defaults
 from swarm.model.messages import copy_with
@@ -208,7 +210,8 @@ def _roll_back(
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
     try:
         restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
-    except (PortUnavailable, AddressUnavailable) as error:
+        ProxyRoutes(ctx.draft).claim(row)
+    except (PortUnavailable, AddressUnavailable, FailedPrecondition) as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED

@@ -7,6 +7,7 @@ from swarm.manager.core.errors import Refused
 from swarm.model.stacks import owns_stack
 
 ASK_ADMIN = "Ask an admin to do it."
+REMOVE_IT = "Remove it, or ask an admin to deploy this."
 
 
 class Excess(NamedTuple):

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.ownership import stack_of_row, stack_of_service_name
-from swarm.manager.core.rights.refusals import Excess, ask_for, describe_foreign
+from swarm.manager.core.rights.refusals import REMOVE_IT, Excess, ask_for, describe_foreign
 from swarm.manager.core.store import StoreObject, View
 from swarm.model.docker import certificate_configs
 from swarm.model.host_access import DEFAULT_CAPABILITIES
@@ -40,7 +40,6 @@ _RESERVED_LABELS = (
     "swarm.task",
     "swarm.written-volumes",
 )
-_PROXY_LABELS = ("traefik.", "caddy")
 _NETWORK_SYSCTL = re.compile(r"net(\.[\w-]+)+")
 # The other drivers send logs from the node's own network, or write to its journal.
 _LOG_DRIVERS = ("", "json-file", "local", "none")
@@ -51,7 +50,6 @@ _LOG_OPTIONS = (
 )  # fmt: skip
 # These limits would let a task take the CPU from the node's own programs.
 _PRIORITY_ULIMITS = ("nice", "rtprio")
-_REMOVE_IT = "Remove it, or ask an admin to deploy this."
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +83,7 @@ def find_excess(subject: Subject, message: Message) -> Excess | None:
         return excess
     for descriptor, value in message.ListFields():
         if descriptor.name not in _NAMES_BY_TYPE.get(type(message), ()):
-            return Excess(f"set {descriptor.name} in {subject.name}", _REMOVE_IT)
+            return Excess(f"set {descriptor.name} in {subject.name}", REMOVE_IT)
         if descriptor.message_type is not None:
             # A map yields its keys, which aren't messages.
             for part in value if descriptor.is_repeated else (value,):
@@ -97,7 +95,7 @@ def find_excess(subject: Subject, message: Message) -> Excess | None:
 def _check_labels(subject: Subject, labels: Mapping[str, str]) -> Iterator[Excess]:
     for key in sorted(labels):
         if key.startswith(_RESERVED_LABELS):
-            yield Excess(f"set the label {key} in {subject.name}", _REMOVE_IT)
+            yield Excess(f"set the label {key} in {subject.name}", REMOVE_IT)
         elif key in (STACK_LABEL, PROJECT_LABEL):
             yield from subject.check_stack(labels[key], f"label {key}")
 
@@ -107,13 +105,12 @@ def _check_annotations(subject: Subject, annotations: api.Annotations) -> Iterat
 
 
 def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Excess]:
-    user, is_shared = subject.user, False
+    user = subject.user
     for network in spec.task.networks:
         stack = subject.stack_of_id(api.Network, network.network_id)
         if network.network_id == HOST:
             yield from subject.check_host_access("use the network host", "Use your own network")
         elif network.network_id != NONE and not owns_stack(user, stack):
-            is_shared = True
             yield from _check_shared_network(subject, network, spec.annotations.name)
     if not spec.task.networks and not user.spec.host_access:
         # A task without a network can reach all such tasks on its node.
@@ -121,12 +118,6 @@ def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Excess]:
             f"run {subject.name} without a network",
             "Give it a network of your stack with --network, or the network none.",
         )
-    for key in () if is_shared else sorted({*spec.annotations.labels, *spec.task.container.labels}):
-        if key.lower().startswith(_PROXY_LABELS):
-            yield Excess(
-                f"set the label {key} in {subject.name}, which isn't on a shared network",
-                f"Join the proxy's network, or {ask_for(user, '--network-add NETWORK')}",
-            )
 
 
 def _check_shared_network(
@@ -236,7 +227,7 @@ def _check_port(subject: Subject, port: api.PortConfig) -> Iterator[Excess]:
 
 def _check_network(subject: Subject, spec: api.NetworkSpec) -> Iterator[Excess]:
     if spec.ingress:
-        yield Excess(f"make {subject.name} the ingress network", _REMOVE_IT)
+        yield Excess(f"make {subject.name} the ingress network", REMOVE_IT)
     if spec.subnet:
         # A subnet hides the outside hosts with the same addresses from all tasks.
         yield Excess(

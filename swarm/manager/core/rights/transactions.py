@@ -15,7 +15,9 @@ from swarm.manager.core.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
+from swarm.manager.core.proxy_routes import ProxyRoutes
 from swarm.manager.core.rights.callers import is_admin
+from swarm.manager.core.rights.proxy_labels import find_proxy_excess
 from swarm.manager.core.rights.refusals import (
     ask_for,
     example_stack,
@@ -53,9 +55,11 @@ def check_transaction(view: View, user: api.User, transaction: api.Transaction) 
     created = {new.id: new for old, new in changes if old is None and new is not None}
     for change in changes:
         _check_change(view, user, change, created)
-    for row in created.values():
-        if isinstance(row, api.ServiceRevision) and not user.spec.host_access:
-            row.spec.confined = True
+    revisions = [row for row in created.values() if isinstance(row, api.ServiceRevision)]
+    for row in () if user.spec.host_access else revisions:
+        row.spec.confined = True
+    if excess := find_proxy_excess(ProxyRoutes(view), user, revisions):
+        raise refuse(user, *excess)
 
 
 def _check_change(

@@ -18,6 +18,7 @@ from swarm.model.reference import image_key
 from swarm.model.rejections import IMAGE_CONFLICT
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import slot_key_of
+from swarm.model.traefik.labels import definitions_of, owner_of
 from swarm.model.updates import awaited_to_complete
 from swarm.model.volumes import is_local_volume
 
@@ -181,6 +182,17 @@ def by_dns_name(revision: api.ServiceRevision) -> list[tuple[str, str]]:
     return dns_names_of(revision.spec)
 
 
+def by_proxy_name(revision: api.ServiceRevision) -> list[Hashable]:
+    """Index a revision with proxy labels under their hosts and names, (owner,) and None."""
+    definitions = definitions_of(revision.spec)
+    names = (name for one in definitions for name in (*one.hosts, *one.global_names))
+    return [*dict.fromkeys(names), (owner_of(revision.spec),), None] if definitions else []
+
+
+def by_claim(revision: api.ServiceRevision) -> Sequence[str]:
+    return revision.claims
+
+
 def by_stack(release: api.Release) -> tuple[str]:
     return (release.stack,)
 
@@ -263,6 +275,10 @@ def by_granted_stack(user: api.User) -> list[str]:
     return list(dict.fromkeys(user.spec.stacks))
 
 
+def by_granted_domain(user: api.User) -> list[str]:
+    return list(dict.fromkeys(user.spec.domains))
+
+
 KINDS: Sequence[Kind[Any]] = (
     Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
     Kind(
@@ -300,6 +316,8 @@ KINDS: Sequence[Kind[Any]] = (
             by_awaited_service,
             by_mounted_volume,
             by_dns_name,
+            by_proxy_name,
+            by_claim,
             by_stack_label,
         ],
     ),
@@ -369,7 +387,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.User,
         api.TABLE_USER,
-        indexes=[by_token, by_granted_stack],
+        indexes=[by_token, by_granted_stack, by_granted_domain],
         names=lambda user: [user.spec.annotations.name],
     ),
 )

@@ -13,7 +13,7 @@ from swarm.manager.core.store import objects
 from swarm.manager.core.store.address_index import network_conflict
 from swarm.manager.core.store.audit import AuditLog, StoredRecord
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
-from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, by_number, noun_of
+from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, by_claim, by_number, noun_of
 from swarm.manager.core.store.ports import find_port_conflict
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FORMAT, StoreImage, check_feature_level
@@ -209,7 +209,17 @@ class Store(Tables):
         table, new = objects.unwrap(wrapped)
         if new.id in self._rows[table]:
             raise _Rejected(api.RESULT_EXISTS, f"{noun_of(table)} {new.id} already exists")
+        if isinstance(new, api.ServiceRevision):
+            self._check_claims(new)
         self._put_row(table, None, new, at_ns, done)
+
+    def _check_claims(self, row: api.ServiceRevision) -> None:
+        """Reject a revision if another transaction has claimed one of its names since its check."""
+        for name in row.claims:
+            for rival in self.find(api.ServiceRevision, by_claim, name):
+                if row.claimed_at_version < rival.meta.version <= self._version:
+                    message = "Somebody else has just changed this route. Run the command again."
+                    raise _Rejected(api.RESULT_VERSION, message)
 
     def _replace_row(self, change: api.Change, at_ns: int, done: list[StoreChange]) -> None:
         table, new = objects.unwrap(change.replace)

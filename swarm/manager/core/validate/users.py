@@ -16,6 +16,8 @@ from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.model.limits import PORT_MAX, TOKENS_PER_USER_MAX, USERS_MAX, time_after
 from swarm.model.messages import copy_with
+from swarm.model.traefik.domains import is_domain
+from swarm.model.traefik.rules import ANY_HOST
 from swarm.model.units import NS_PER_HOUR
 
 TOKEN_LIFETIME_NS = 365 * 24 * NS_PER_HOUR
@@ -132,23 +134,29 @@ def _check_spec(spec: api.UserSpec) -> None:
         check_name("network", network)
     if not all(1 <= ports.first <= ports.last <= PORT_MAX for ports in spec.ports):
         raise InvalidRequest(f"Ports must be between 1 and {PORT_MAX}, with the lower one first.")
+    for domain in spec.domains:
+        if domain != ANY_HOST and not is_domain(re.sub(r"^\*\.", "any.", domain)):
+            raise InvalidRequest(
+                f"A user can't have the domain '{domain}'. Write it like shop.example.com, or "
+                "like *.example.com for all domains below that."
+            )
     _check_role(spec)
 
 
 def _check_role(spec: api.UserSpec) -> None:
     """Reject settings that the role would ignore, because their author expects something else."""
-    has_extras = spec.networks or spec.ports or spec.host_access
+    has_extras = spec.networks or spec.ports or spec.domains or spec.host_access
     if spec.role not in _ROLES:
         raise InvalidRequest("The user needs a role. Choose viewer, deployer or admin.")
     if spec.role == api.USER_ROLE_ADMIN and (spec.stacks or has_extras):
         raise InvalidRequest(
-            "An admin may do everything, and can't be limited to stacks, networks or ports. "
-            "Remove these settings, or choose the role deployer."
+            "An admin may do everything, and can't be limited to stacks, networks, ports or "
+            "domains. Remove these settings, or choose the role deployer."
         )
     if spec.role == api.USER_ROLE_VIEWER and has_extras:
         raise InvalidRequest(
-            "A viewer deploys nothing, and needs no networks, ports or host access. Remove these "
-            "settings, or choose the role deployer."
+            "A viewer deploys nothing, and needs no networks, ports, domains or host access. "
+            "Remove these settings, or choose the role deployer."
         )
     if spec.role == api.USER_ROLE_DEPLOYER and not spec.stacks:
         raise InvalidRequest("A deployer needs a stack. Give one with --stack.")

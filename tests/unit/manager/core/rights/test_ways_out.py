@@ -74,7 +74,6 @@ ALWAYS_REFUSED = {
     "task {networks {network_id: 'bank_net'}}": "network bank_net",
     "task {networks {network_id: 'other'}}": "--network-add other ci",
     "task {networks {network_id: 'proxy' aliases: 'db'}}": "alias db",
-    f"annotations {{{label('Traefik.enable')}}}": "label Traefik.enable",
     container(label("caddy_0")): "label caddy_0",
     container(label("swarm.task.address")): "label swarm.task.address",
     container(label("com.docker.compose.project", "bank")): "stack bank",
@@ -88,7 +87,7 @@ ALLOWED = [
     container("capability_add: 'CAP_CHOWN' privileges {no_new_privileges: true}"),
     container("sysctls {key: 'net.core.somaxconn' value: '1'} oom_score_adj: 5"),
     "task {networks {network_id: 'none'} log_driver {name: 'local' options {key: 'max-size'}}}",
-    f"task {{networks {{network_id: 'proxy' aliases: 'web'}}}} annotations {{{label('caddy')}}}",
+    "task {networks {network_id: 'proxy' aliases: 'web'}}",
     "endpoint {ports {target_port: 80 published_port: 8099} ports {target_port: 81}}",
     f"annotations {{{label('swarm.backup', 'offsite')} {label('swarm.snapshot.before')}}}",
 ]

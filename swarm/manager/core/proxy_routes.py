@@ -1,0 +1,141 @@
+"""Keep one stack's Traefik labels from breaking the routes of another (decision 93).
+
+These rules apply to admins too. `rights/proxy_labels.py` has the further rules for deployers.
+"""
+
+from collections.abc import Hashable, Iterator
+from itertools import product
+from typing import NamedTuple
+
+from swarm import api
+from swarm.manager.core.errors import FailedPrecondition
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_granted_domain, by_proxy_name
+from swarm.model.features import DOMAIN_OWNERS, is_enabled
+from swarm.model.stacks import owns_stack
+from swarm.model.traefik.domains import is_domain
+from swarm.model.traefik.labels import UNKNOWN, Definition, definitions_of, owner_of
+from swarm.model.traefik.rules import ANY_HOST, PATH_END
+
+
+class Held(NamedTuple):
+    """A definition, and the spec of the service that has it."""
+
+    spec: api.ServiceSpec
+    definition: Definition
+
+
+class ProxyRoutes:
+    """The definitions in the services' current specs. It is valid until the view changes."""
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+        self._definitions_by_revision: dict[str, list[Definition]] = {}
+
+    def list_kept(self, row: api.ServiceRevision) -> list[Definition]:
+        """Return what the stack of a new revision defines already."""
+        rows = self._find_current((owner_of(row.spec),))
+        return [definition for other in rows for definition in self._read(other)]
+
+    def list_added(self, row: api.ServiceRevision) -> list[Definition]:
+        """Return the new and changed definitions of a new revision. Only those are checked."""
+        definitions = self._read(row)
+        kept = set(self.list_kept(row) if definitions else ())
+        return [definition for definition in definitions if definition not in kept]
+
+    def find_rivals(self, row: api.ServiceRevision, name: str | None) -> Iterator[Held]:
+        """Yield other stacks' definitions with this host or global name. None yields all."""
+        for other in self._find_current(name):
+            if other.service_id != row.service_id and owner_of(other.spec) != owner_of(row.spec):
+                for definition in self._read(other):
+                    if name is None or name in definition.hosts or name in definition.global_names:
+                        yield Held(other.spec, definition)
+
+    def claim(self, row: api.ServiceRevision) -> None:
+        """Raise FailedPrecondition if a new revision would disturb another stack's routes.
+
+        The names that it adds are recorded in `row`. The store then rejects the row if a
+        concurrent transaction has added one of them first.
+        """
+        added = self.list_added(row)
+        for definition in added:
+            if problem := next(self._find_conflicts(row, definition), ""):
+                raise FailedPrecondition(
+                    f"Can't deploy service {_name(row.spec)}, because {problem}"
+                )
+        if added and is_enabled(DOMAIN_OWNERS, self.view.cluster()):
+            row.claims[:] = sorted({n for one in added for n in (*one.hosts, *one.global_names)})
+            row.claimed_at_version = self.view.store_version
+
+    def _find_conflicts(self, row: api.ServiceRevision, own: Definition) -> Iterator[str]:
+        parts = own.name.split(".") if own.kind == UNKNOWN else ()
+        if any(part.endswith("]") and "[" not in part for part in parts):
+            yield f"the {own} would stop Traefik from reading any labels. Correct its brackets."
+        for name in own.global_names:
+            for rival in self.find_rivals(row, name):
+                # Traefik accepts equal middlewares. A deployer's copy would block the next change.
+                is_copy = own.kind.endswith("middlewares") and own == rival.definition
+                if not is_copy or row.spec.confined:
+                    yield (
+                        f"{_name(rival.spec)} already defines the Traefik {rival.definition}. "
+                        f"Give your {own} another name, such as {_name(row.spec)}."
+                    )
+        has_wildcard = any(match.host.startswith(ANY_HOST) for match in own.matches)
+        for host in [None] if has_wildcard else own.hosts:
+            for rival in self.find_rivals(row, host):
+                yield from _find_overlaps(own, rival, host)
+        for host in filter(is_domain, own.hosts):
+            for rival in self.find_rivals(row, host):
+                yield from self._check_sharing(row, own, rival, host)
+
+    def _check_sharing(
+        self, row: api.ServiceRevision, own: Definition, rival: Held, host: str
+    ) -> Iterator[str]:
+        """Require an admin's consent, because one path such as /login can collect passwords."""
+        users = self.view.find(api.User, by_granted_domain, host)
+        for spec in (row.spec, rival.spec):
+            stack = owner_of(spec)
+            is_allowed = not spec.confined or any(owns_stack(user, stack) for user in users)
+            if not is_allowed and not any(_is_same_route(own, old) for old in self.list_kept(row)):
+                yield (
+                    f"{_name(rival.spec)} already has the domain {host}. Choose another domain. "
+                    f"To share it, give it to the deployer of {stack} with "
+                    f"`swarmctl user update --domain-add {host} USER`."
+                )
+
+    def _find_current(self, key: Hashable) -> Iterator[api.ServiceRevision]:
+        for row in self.view.find(api.ServiceRevision, by_proxy_name, key):
+            service = self.view.service(row.service_id)
+            if service is not None and service.revision == row.revision:
+                yield row
+
+    def _read(self, row: api.ServiceRevision) -> list[Definition]:
+        if row.id not in self._definitions_by_revision:
+            self._definitions_by_revision[row.id] = definitions_of(row.spec)
+        return self._definitions_by_revision[row.id]
+
+
+def _find_overlaps(own: Definition, rival: Held, host: str | None) -> Iterator[str]:
+    """Describe each path of `host`, or of all hosts, at which one router would hide the other."""
+    other = rival.definition
+    if own.entry_points.isdisjoint(other.entry_points):
+        return
+    matches = ([m for m in one.matches if host in (None, m.host)] for one in (own, other))
+    for mine, theirs in product(*matches):
+        hides = mine.covers(theirs) and own.priority >= other.priority
+        is_hidden = theirs.covers(mine) and other.priority >= own.priority
+        if hides or is_hidden:
+            place = theirs.host + theirs.prefix.rstrip(f"/{PATH_END}")
+            remedy = "Choose another domain or path, or remove it there first."
+            if mine.covers(theirs) != theirs.covers(mine):
+                side = "below" if hides else "above"
+                remedy = f"Give your {own} a priority {side} {other.priority}."
+            yield f"{_name(rival.spec)} already serves {place[:300]}. {remedy}"
+
+
+def _is_same_route(new: Definition, old: Definition) -> bool:
+    return (new.provider, new.hosts, new.matches) == (old.provider, old.hosts, old.matches)
+
+
+def _name(spec: api.ServiceSpec) -> str:
+    return spec.annotations.name

@@ -1,0 +1,140 @@
+"""Read the routers, services and middlewares that a service's labels define in Traefik.
+
+Source: Traefik's reference, "Routing Configuration, Swarm".
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm import api
+from swarm.model.stacks import PROJECT_LABEL, project_of, stack_of_name
+from swarm.model.traefik.rules import ANY_HOST, Match, find_hosts, normalize_host, parse_rule
+
+ROUTER, SERVICE, MIDDLEWARE = "http.routers", "http.services", "http.middlewares"
+# This kind stands for one label of a proxy that we don't understand. Its name is the label's key.
+UNKNOWN = "label"
+# deploy/traefik.yml and Traefik's manual give these names to the entry point with TLS.
+TLS_ENTRY_POINTS = frozenset({"https", "websecure"})
+
+_PROXY_PREFIXES = ("traefik.", "caddy")
+_FLAGS = re.ASCII | re.IGNORECASE
+_OPTION = re.compile(
+    r"traefik\.((?:http|tcp|udp)\.(?:routers|services|middlewares))\.([^.\[\]]+)"
+    r"((?:\.[\w-]+(?:\[\d+\])?)+)",
+    _FLAGS,
+)
+# These labels only say whether and how Traefik reaches the service itself.
+_OWN_SETTING = re.compile(
+    r"traefik\.(enable|tags|constraint-label|(docker|swarm)\.(network|lbswarm))", _FLAGS
+)
+
+
+@dataclass(frozen=True)
+class Definition:
+    """One named object in Traefik. `written` has its options and values as the labels spell them.
+
+    Each provider has its own names. "swarm" reads services' labels, and "docker" containers'.
+    """
+
+    provider: str
+    kind: str
+    name: str
+    written: tuple[tuple[str, str], ...] = ()
+
+    def __str__(self) -> str:
+        """Return a text such as "router shop" or "tcp router shop"."""
+        noun = self.kind.removeprefix("http.").removesuffix("s").replace(".", " ")
+        return f"{noun} {self.name[:100]}"
+
+    @cached_property
+    def options(self) -> dict[str, str]:
+        """Map each option in lower case to its value. As in Traefik, the last spelling wins."""
+        return {option.lower(): value for option, value in self.written}
+
+    def list_option(self, option: str) -> list[str]:
+        return [item.strip() for item in self.options.get(option, "").split(",") if item.strip()]
+
+    @cached_property
+    def global_names(self) -> list[str]:
+        """The names under which Traefik merges this with the definitions of all other services."""
+        # Traefik makes a copy of a router for each of several entry points.
+        points = self.list_option("entrypoints")
+        copies = [f"{point}-{self.name}" for point in points] if len(points) > 1 else []
+        names = [] if self.kind == UNKNOWN else [self.name, *copies]
+        return [f"{self.kind}.{name}@{self.provider}" for name in names]
+
+    @cached_property
+    def hosts(self) -> list[str]:
+        """Each host that a router names. Traefik applies its TLS options to all of them."""
+        lists = (self.list_option(key) for key in self.options if key.startswith("tls.domains"))
+        listed = (normalize_host(host) for hosts in lists for host in hosts)
+        return sorted({*find_hosts(self.options.get("rule", "")), *listed})
+
+    @cached_property
+    def matches(self) -> list[Match]:
+        return parse_rule(self.options.get("rule", "")) if self.kind.endswith("routers") else []
+
+    @cached_property
+    def entry_points(self) -> frozenset[str]:
+        return frozenset(self.list_option("entrypoints")) or TLS_ENTRY_POINTS
+
+    @cached_property
+    def priority(self) -> float:
+        """If several routers match a request, the one with the highest priority gets it."""
+        if self.kind != ROUTER and self.hosts == [ANY_HOST]:
+            # Such a TCP router comes after all routers for HTTPS, but before those for HTTP.
+            return -1 if self.entry_points <= TLS_ENTRY_POINTS else math.inf
+        try:
+            given = int(self.options.get("priority", "0"), 0)
+        except ValueError:
+            return math.inf
+        return given or len(self.options.get("rule", "").encode())
+
+
+def definitions_of(spec: api.ServiceSpec) -> list[Definition]:
+    """Return what a service and its containers ask of a proxy."""
+    name = spec.annotations.name
+    return [
+        *read_labels(spec.annotations.labels, name),
+        *read_labels(spec.task.container.labels, name, "docker"),
+    ]
+
+
+def read_labels(
+    labels: Mapping[str, str], service_name: str, provider: str = "swarm"
+) -> Iterator[Definition]:
+    """Yield the definitions in labels, and those that Traefik adds by itself."""
+    keys = sorted(key for key in labels if key.lower().startswith(_PROXY_PREFIXES))
+    written: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
+    for key in keys:
+        if found := _OPTION.fullmatch(key):
+            written[found[1].lower(), found[2].casefold()].append((found[3][1:], labels[key]))
+        elif not _OWN_SETTING.fullmatch(key):
+            yield Definition(provider, UNKNOWN, key, (("", labels[key]),))
+    switches = {labels[key].lower() for key in keys if key.lower() == "traefik.enable"}
+    if switches == {"false"} or not (switches or written):
+        return
+    kinds = {kind for kind, _ in written}
+    for protocol in sorted({kind.partition(".")[0] for kind in kinds} or {"http"}):
+        for kind in sorted({f"{protocol}.routers", f"{protocol}.services"} - kinds):
+            yield Definition(provider, kind, _default_name(labels, service_name))
+    for (kind, name), options in written.items():
+        yield Definition(provider, kind, name, tuple(options))
+
+
+def _default_name(labels: Mapping[str, str], service_name: str) -> str:
+    in_compose = [labels.get("com.docker.compose.service", ""), labels.get(PROJECT_LABEL, "")]
+    name = "_".join(in_compose) if all(in_compose) else service_name
+    return "-".join(re.findall(r"[^\W_]+", name)).casefold()
+
+
+def owner_of(spec: api.ServiceSpec) -> str:
+    """Return the stack that owns a service's routes. A service without a stack owns them itself."""
+    name = spec.annotations.name
+    return project_of(spec) or stack_of_name(name) or f"_{name}"

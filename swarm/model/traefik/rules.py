@@ -1,0 +1,142 @@
+"""Read which requests a Traefik rule can match.
+
+Source: Traefik's reference, "Rules & Priority". A rule is an expression of the language Go. This
+module reads only its plain form, without comments or escapes, so both agree on its meaning.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+ANY_HOST = "*"
+# This character ends the path in a URL, so a prefix with it stands for exactly one path.
+PATH_END = "?"
+
+_LENGTH_MAX = 16 << 10
+_DEPTH_MAX = 20
+# Each `&&` can multiply the number of matches.
+_MATCHES_MAX = 300
+_STRING = re.compile(r'`[^`\r]*`|"[^"\\\n]*"')
+_ARGUMENT = rf"\s*+(?:{_STRING.pattern})\s*+"
+_TOKEN = re.compile(rf"(\w++)\s*+\(({_ARGUMENT}(?:,{_ARGUMENT})*+)\)|&&|\|\||\w+|\S", re.ASCII)
+_HOST_MATCHERS = ("host", "hostheader", "hostsni")
+_HOST_PATTERN_MATCHERS = ("hostregexp", "hostsniregexp")
+# Tutorials write "any host" as `.+` or `^.*$`, and for Traefik 2 as `{host:.+}`.
+_ANY_HOST_PATTERN = re.compile(r"\^?\.[*+]?\$?|\{\w+:\.[*+]\}")
+
+
+class Match(NamedTuple):
+    """The requests for one host whose paths begin with `prefix`, but with none of `excluded`.
+
+    `is_partial` says that the rule has further conditions, such as a header.
+    """
+
+    host: str = ANY_HOST
+    prefix: str = "/"
+    excluded: tuple[str, ...] = ()
+    is_partial: bool = False
+
+    def covers(self, other: Match) -> bool:
+        """Return True if these requests may include all of the other's."""
+        if self.host == ANY_HOST:
+            has_host = not self.is_partial
+        else:
+            has_host = self.host in (other.host, f"*.{other.host.partition('.')[2]}")
+        path = other.prefix
+        return has_host and path.startswith(self.prefix) and not path.startswith(self.excluded)
+
+
+def find_hosts(rule: str) -> list[str]:
+    """Return each host that a rule names, even if it is negated. A pattern counts as ANY_HOST."""
+    hosts: list[str] = []
+    for name, values in _split_tokens(rule[:_LENGTH_MAX]):
+        if name in _HOST_MATCHERS:
+            hosts += map(normalize_host, values)
+        elif name in _HOST_PATTERN_MATCHERS:
+            hosts.append(ANY_HOST)
+    return hosts
+
+
+def normalize_host(host: str) -> str:
+    return host.lower().removesuffix(".")
+
+
+def parse_rule(rule: str) -> list[Match]:
+    """Return the alternatives of a rule. Each request that it accepts is in one of them.
+
+    A rule that is too large or can't be read gives one partial match for any host.
+    """
+    try:
+        _require(len(rule) <= _LENGTH_MAX)
+        tokens = _split_tokens(f"({rule})")[::-1]
+        matches = _parse_operand(tokens, 0)
+        _require(not tokens)
+    except (ValueError, IndexError):
+        return [Match(is_partial=True)]
+    return matches
+
+
+class _Token(NamedTuple):
+    """An operator, or a matcher in lower case with its arguments."""
+
+    name: str
+    values: list[str]
+
+
+def _split_tokens(rule: str) -> list[_Token]:
+    return [
+        _Token((found[1] or found[0]).lower(), [s[1:-1] for s in _STRING.findall(found[2] or "")])
+        for found in _TOKEN.finditer(rule)
+    ]
+
+
+def _parse_operand(tokens: list[_Token], depth: int) -> list[Match]:
+    """Pop a matcher, a negation or an expression in brackets. The next token is the last one."""
+    _require(depth < _DEPTH_MAX)
+    name, values = tokens.pop()
+    if name == "!":
+        return [_negate(_parse_operand(tokens, depth + 1))]
+    if values:
+        return [_match_value(name, value) for value in values]
+    _require(name == "(")
+    finished: list[Match] = []
+    term = _parse_operand(tokens, depth + 1)
+    while (operator := tokens.pop().name) != ")":
+        operand = _parse_operand(tokens, depth + 1)
+        if operator == "||":
+            finished, term = finished + term, [Match()]
+        else:
+            _require(operator == "&&")
+        _require(len(finished) + len(term) * len(operand) <= _MATCHES_MAX)
+        term = [_intersect(left, right) for left in term for right in operand]
+    return finished + term
+
+
+def _match_value(matcher: str, value: str) -> Match:
+    if matcher in _HOST_MATCHERS:
+        return Match(host=normalize_host(value))
+    if matcher in ("path", "pathprefix"):
+        return Match(prefix=value + PATH_END if matcher == "path" else value)
+    is_any = matcher in _HOST_PATTERN_MATCHERS and _ANY_HOST_PATTERN.fullmatch(value)
+    return Match(is_partial=not is_any)
+
+
+def _negate(matches: list[Match]) -> Match:
+    paths = tuple(one.prefix for one in matches if one == Match(prefix=one.prefix))
+    return Match(excluded=paths, is_partial=len(paths) < len(matches))
+
+
+def _intersect(left: Match, right: Match) -> Match:
+    """Return a match that includes every request which is in both."""
+    return Match(
+        right.host if left.host == ANY_HOST else left.host,
+        max(left.prefix, right.prefix, key=len),
+        left.excluded + right.excluded,
+        left.is_partial or right.is_partial,
+    )
+
+
+def _require(is_readable: bool) -> None:
+    if not is_readable:
+        raise ValueError
