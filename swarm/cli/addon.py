@@ -69,7 +69,7 @@ def enable(
     deployed = find_deployed(client, chosen)
     kept = deployed.values if deployed else dict[str, str]()
     values = merge_values(chosen, kept, given)
-    chosen.check_before(client, values, kept)
+    chosen.check_before(client, values)
     secrets = generate_missing_secrets(client, chosen)
     with open_stack(chosen, values) as stack:
         print_warnings(resolve_images(client, stack, "always"))
@@ -82,6 +82,7 @@ def enable(
             require_consent("\n".join(questions), "--yes")
         with print_build(quiet=quiet) as on_output:
             build_stack(client, stack, on_output)
+    chosen.check_built(client, stack, values, kept)
     for secret in secrets:
         client.secrets.create(secret)
         if chosen.secret_notice:
@@ -91,7 +92,7 @@ def enable(
     await_deployment(
         client, stack.name, stack.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
     )
-    chosen.check_after(client, values)
+    chosen.check_after(client, stack, values)
     if not quiet:
         click.echo(f"The add-on {name} runs as the stack {stack.name}. {chosen.next_step}".strip())
 

@@ -120,11 +120,12 @@ def write_image(
     content_by_name["usr/bin/busybox"] = find_program("busybox").read_bytes()
     content_by_name |= {name: text.encode() for name, text in {**_USERS, **scripts}.items()}
     parents = {str(parent) for name in content_by_name for parent in Path(name).parents[:-1]}
+    applets = [name for name in _APPLETS if f"usr/bin/{name}" not in content_by_name]
     entries = [
         *map(Entry, sorted({*parents, *_FOLDERS} - {"tmp"})),
         Entry("tmp", mode=0o1777),
         *(Entry(folder, link=f"usr/{folder}") for folder in ("bin", "lib", "lib64")),
-        *(Entry(f"usr/bin/{name}", link="busybox") for name in _APPLETS),
+        *(Entry(f"usr/bin/{name}", link="busybox") for name in applets),
         *(Entry(name, data) for name, data in sorted(content_by_name.items())),
     ]
     write_archive(archive, reference, entries, config)

@@ -57,6 +57,7 @@ NEEDS = {
     "root": Need(is_met=lambda: os.geteuid() == 0),
     "ipv6": Need(is_met=_has_ipv6),
     "x86-or-arm": Need(is_met=lambda: platform.machine() in ("x86_64", "aarch64")),
+    "arping": Need("iputils-arping"),
     "busybox": Need("busybox-static"),
     "bwrap": Need("bubblewrap"),
     "chromium": Need("chromium"),
@@ -75,6 +76,7 @@ NEEDS = {
     "haproxy": Need("haproxy"),
     "ip": Need("iproute2"),
     "iptables": Need("iptables"),
+    "keepalived": Need("keepalived"),
     # Playwright's copy of Node.js is linked against this library.
     "libatomic": Need("libatomic1", is_met=lambda: bool(ctypes.util.find_library("atomic"))),
     "make": Need("make"),

@@ -1,4 +1,4 @@
-"""Stand-ins for the two images that the add-on https takes from Docker Hub."""
+"""Stand-ins for the images that the add-ons take from Docker Hub."""
 
 from __future__ import annotations
 
@@ -31,6 +31,14 @@ def load_images(load: Callable[[Path], object], root: str = "", *, is_bare: bool
         load(archive)
         _write_python_image(archive, root, is_bare)
         load(archive)
+
+
+def write_keepalived_base(archive: Path) -> None:
+    """Write the base image of the add-on floating-ip. It has the packages before `apt-get` runs."""
+    programs = [*map(find_program, ("arping", "curl", "ip", "keepalived"))]
+    programs += [Path("/usr/bin", name) for name in ("sh", "grep", "sed", "tail")]
+    config = {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin"]}
+    write_image(archive, "debian:bookworm-slim", programs, {"usr/bin/apt-get": "#!/bin/sh"}, config)
 
 
 def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:

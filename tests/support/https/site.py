@@ -87,9 +87,9 @@ class Site:
 
 
 @contextmanager
-def start_site(workers: int = 2) -> Generator[Site]:
+def start_site(workers: int = 2, **options: Any) -> Generator[Site]:
     """Yield three managers and the workers on the runtime oci. DOMAIN resolves to all of them."""
-    with start_lab(workers=workers) as lab:
+    with start_lab(workers=workers, **options) as lab:
         site = Site(lab)
         load_images(lambda archive: lab.swarmctl(f"image load <{archive}"))
         spec = api.SecretSpec(annotations={"name": "certificates-key"}, data=site.secret.encode())

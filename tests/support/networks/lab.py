@@ -176,13 +176,27 @@ class Task(Caller):
 class Lab:
     """The nodes of a running cluster, managers first, and a client for its API."""
 
+    # `start_lab` sets this.
+    machines: Machines
+
     def __init__(
         self, runtime: str, nodes: Sequence[Node], outside: Node, sockets: Sequence[Path]
     ) -> None:
         self.runtime, self.nodes, self.outside = runtime, list(nodes), outside
+        self._connect(sockets)
+
+    def _connect(self, sockets: Sequence[Path]) -> None:
         self.managers = self.nodes[: len(sockets)]
         self._urls = [f"unix://{path}" for path in sockets]
         self.client = Client.from_env({}, hosts=self._urls)
+
+    def reboot(self, node: Node) -> Node:
+        """Start a node's machine again, without swarmd, and return it. This replaces `client`."""
+        started = Node.on_machine(self.machines.reboot(node.name))
+        self.nodes[self.nodes.index(node)] = started
+        self.client.close()
+        self._connect([one.path(_SOCKET) for one in self.nodes[: len(self.managers)]])
+        return started
 
     def swarmctl(self, arguments: str) -> str:
         """Run swarmctl as a client that sees `tmp_path` and examples/, which the nodes don't."""
@@ -270,7 +284,8 @@ def start_lab(
     Each machine has its own disk, except for the folders in `shared`.
     """
     names = [f"n{number + 1}" for number in range(managers + workers)]
-    with use_machines(Machines([*names, "outside"], shared)) as (*nodes, outside):
+    machines = Machines([*names, "outside"], shared)
+    with use_machines(machines) as (*nodes, outside):
         start_name_server(outside, nodes)
         outside.spawn("server", f"env TASK_ID=outside {sys.executable} {SERVER}")
         for node in nodes:
@@ -280,7 +295,9 @@ def start_lab(
             start_node(node, runtime)
         _join_nodes(nodes, managers)
         sockets = [node.path(_SOCKET) for node in nodes[:managers]]
-        yield from _prepare_lab(Lab(runtime, nodes, outside, sockets))
+        lab = Lab(runtime, nodes, outside, sockets)
+        lab.machines = machines
+        yield from _prepare_lab(lab)
 
 
 @contextmanager
@@ -355,9 +372,11 @@ def _join_nodes(nodes: Sequence[Node], managers: int) -> None:
 
 
 def _prepare_lab(lab: Lab) -> Generator[Lab]:
-    with lab.client:
+    try:
         lab.wait_for_nodes()
         archive = lab.outside.path("/run/image.tar")
         write_image(archive)
         lab.swarmctl(f"image load <{archive}")
         yield lab
+    finally:
+        lab.client.close()

@@ -9,6 +9,7 @@ import pytest
 
 from swarm import api
 from swarm.cli import addon
+from swarm.client.operations.addons.floating_ip import judge_address
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import secrets_configs
 from tests.support.fake_builder import Builder
@@ -167,3 +168,17 @@ def test_exported_stack_is_replaced_only_with_consent(managers, swarmctl, monkey
     assert "undoes your changes" in managers.refuse(*HTTPS)
     managers.run(*HTTPS, "--yes")
     assert f"ACME_DIRECTORY={OWN_AUTHORITY}" in managers.list_variables()
+
+
+def test_floating_ip_needs_two_nodes_with_host_network(managers):
+    enable = ("addon", "enable", "floating-ip")
+    assert "as in ADDRESS=" in managers.refuse(*enable)
+    assert "ADDRESS must be" in managers.refuse(*enable, "ADDRESS=192.0.2.9/24")
+    assert "from 1 to 255" in managers.refuse(*enable, "ADDRESS=192.0.2.9", "ROUTER_ID=256")
+    assert 'allow = ["host-network"]' in managers.refuse(*enable, "ADDRESS=192.0.2.9")
+
+
+def test_floating_ip_must_have_a_holder_that_others_reach():
+    assert "No node has taken" in judge_address({"n1": [], "n2": []}, "192.0.2.9")
+    in_a_cloud = {"n1": ["has-address", "address-answers"], "n2": []}
+    assert "can't be reached from node n2" in judge_address(in_a_cloud, "192.0.2.9")

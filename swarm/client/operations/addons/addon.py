@@ -47,6 +47,10 @@ class Variable:
             return False
 
 
+def _check_nothing(*_: object) -> None:
+    pass
+
+
 @dataclass(frozen=True)
 class Addon:
     name: str
@@ -62,9 +66,11 @@ class Addon:
     secret_notice: str = ""
     # This returns what the user must agree to. They are asked again only if the text changes.
     describe_terms: Callable[[Values], str] = lambda _: ""
-    # Both checks raise SwarmError. The first also gets the deployed values. --plan runs it too.
-    check_before: Callable[[Client, Values, Values], None] = lambda _client, _values, _kept: None
-    check_after: Callable[[Client, Values], None] = lambda _client, _values: None
+    # These checks raise SwarmError. --plan runs only the first. The second runs when the images are
+    # built, and also gets the deployed values. The third runs after the deployment.
+    check_before: Callable[[Client, Values], None] = _check_nothing
+    check_built: Callable[[Client, Stack, Values, Values], None] = _check_nothing
+    check_after: Callable[[Client, Stack, Values], None] = _check_nothing
     next_step: str = ""
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 
+from swarm.client.operations.addons import floating_ip
 from swarm.client.operations.addons.addon import Addon, Values, Variable
+from swarm.model.limits import PORT_MAX
 
 # deploy/traefik.yml has the same default.
 _LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
@@ -24,6 +26,13 @@ def _are_networks(text: str) -> bool:
     return all(
         re.fullmatch(r"[0-9.]+(/[1-9][0-9]?)?", part) and IPv4Network(part)
         for part in text.split(",")
+    )
+
+
+def _number_up_to(most: int) -> Variable:
+    return Variable(
+        f"a number from 1 to {most}",
+        lambda text: re.fullmatch("[1-9][0-9]*", text) and int(text) <= most,
     )
 
 
@@ -53,6 +62,21 @@ HTTPS = Addon(
     describe_terms=_describe_authority,
     next_step="Give a service a domain with `x-domains: [shop.example.com:8000]`.",
 )
+FLOATING_IP = Addon(
+    name="floating-ip",
+    summary="Keep one IP address of your own network on a living node",
+    stack="floating-ip",
+    paths=("deploy/floating-ip/stack.yml", "deploy/floating-ip"),
+    variables={
+        "ADDRESS": Variable("an IPv4 address such as 192.168.1.100", IPv4Address),
+        "CHECK_PORT": _number_up_to(PORT_MAX),
+        "ROUTER_ID": _number_up_to(255),
+    },
+    check_before=floating_ip.check_cluster,
+    check_built=floating_ip.check_network,
+    check_after=floating_ip.check_address,
+    next_step="The address answers, so point your domains to it.",
+)
 MONITORING = Addon(
     name="monitoring",
     summary="Run Prometheus, Grafana and node-exporter",
@@ -62,4 +86,4 @@ MONITORING = Addon(
     secret_notice="Write down the password of Grafana's user admin: {}",  # noqa: S106
     next_step="Run `ssh -L 3000:127.0.0.1:3000 NODE`, and open http://localhost:3000.",
 )
-ADDON_BY_NAME = {addon.name: addon for addon in (HTTPS, MONITORING)}
+ADDON_BY_NAME = {addon.name: addon for addon in (HTTPS, FLOATING_IP, MONITORING)}

@@ -1,0 +1,7 @@
+FROM docker.io/library/debian:bookworm-slim
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends curl iproute2 iputils-arping keepalived \
+    && rm -rf /var/lib/apt/lists
+COPY floating-ip /usr/local/bin/
+ENTRYPOINT ["floating-ip"]
+CMD ["hold"]
