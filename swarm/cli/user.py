@@ -199,14 +199,20 @@ def create_token(session: Session, reference: str, description: str, expiry: int
     _print_token(users.create_token(reference, lifetime_ns=lifetime_ns, description=description))
 
 
-@token.command("ls", aliases=("list",), help="List the tokens of all users, or of one")
+@token.command(
+    "ls", aliases=("list",), help="List your tokens, or as an admin those of all users or one"
+)
 @flags.format_option()
 @flags.quiet_option()
 @click.argument("reference", metavar="USER", required=False)
 @click.pass_obj
 def list_tokens(session: Session, reference: str | None, format: str | None, quiet: bool) -> None:
     users = session.client.users
-    found = sorted(users.list() if reference is None else [users.get(reference)], key=_name_of)
+    own = users.get_caller().user
+    if own.spec.role != api.USER_ROLE_ADMIN and reference in (None, own.id, _name_of(own)):
+        found = [own]
+    else:
+        found = sorted(users.list() if reference is None else [users.get(reference)], key=_name_of)
     root_ids = list(root_by_id(session.client.cluster.get().cluster))
     rows = [_token_row(owner, one, root_ids) for owner in found for one in owner.tokens]
     print_list(rows, _TOKEN_COLUMNS, format=format, quiet=quiet)
@@ -216,7 +222,10 @@ def list_tokens(session: Session, reference: str | None, format: str | None, qui
 @click.argument("references", metavar="ID", nargs=-1, required=True)
 @click.pass_obj
 def remove_tokens(session: Session, references: Sequence[str]) -> None:
-    act_on_each(references, session.client.users.remove_token)
+    users = session.client.users
+    # The token in use goes last, because no call works after that.
+    in_use = users.get_caller().caller.token_id
+    act_on_each(sorted(references, key=in_use.startswith), users.remove_token)
 
 
 @docker_command("whoami", help="Show your user, its rights and its token")

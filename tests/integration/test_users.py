@@ -54,6 +54,22 @@ def test_token_works_until_it_is_revoked(swarmctl: Swarmctl) -> None:
     ]
 
 
+def test_viewer_revokes_only_own_tokens(swarmctl: Swarmctl) -> None:
+    kim = swarmctl("user create kim --role viewer")[1].strip()
+    swarmctl("user token create kim")
+    swarmctl("user create lee --role viewer")
+    [foreign] = swarmctl("user token ls -q lee")[1].split()
+    assert "may not revoke another user's" in swarmctl(f"user token rm {foreign}", kim)[2]
+    assert "You have no token" in swarmctl(f"user token rm {foreign[:12]}", kim)[2]
+    assert swarmctl("user token ls lee", kim)[0] == 1
+
+    in_use, other = swarmctl("user token ls -q", kim)[1].split()
+    assert swarmctl(f"user token rm {in_use} {other}", kim) == (0, f"{other}\n{in_use}\n", "")
+    assert "has been revoked" in swarmctl("whoami", kim)[2]
+    assert f"token {in_use} removed" in swarmctl("audit --user kim --format json")[1]
+    swarmctl("user rm kim lee")
+
+
 def test_viewer_sees_other_stacks_without_their_settings(swarmctl: Swarmctl) -> None:
     eve = swarmctl("user create eve --role viewer --stack shop")[1].strip()
     for name in ("shop_web", "bank_db"):

@@ -164,7 +164,7 @@ class _Call:
                 raise FailedPrecondition(describe_refusal(feature, control.store.nodes()))
 
     async def hide_fields(self, answer: Message) -> Message:
-        # An admin who has removed their own token must still get the answer.
+        # A user who has removed their own token must still get the answer.
         is_stream = self._name in STREAMED_METHODS
         user = self._first_user if self._first_user and not is_stream else self.confirm_user()
         if rights.is_admin(user):

@@ -73,7 +73,9 @@ class UserMethods(ControlRequests):
         self, request: api.RemoveTokenRequest, caller: api.Caller
     ) -> api.RemoveTokenResponse:
         def build() -> api.Transaction:
-            return users.remove_token(self.store, request.reference, caller.who)
+            user = rights.user_of(self.store, caller)
+            owner = None if rights.is_admin(user) else user
+            return users.remove_token(self.store, request.reference, caller.who, owner)
 
         await self.commit(caller, request.request_id, build)
         return api.RemoveTokenResponse()

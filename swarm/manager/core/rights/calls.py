@@ -19,7 +19,7 @@ from swarm.manager.core.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
-from swarm.manager.core.rights.callers import is_admin
+from swarm.manager.core.rights.callers import identify_token, is_admin
 from swarm.manager.core.rights.refusals import ask_for, refuse, require_stack
 from swarm.manager.core.rights.transactions import (
     check_image_name,
@@ -45,7 +45,7 @@ _METHODS_BY_ROLE = {
         GetService ListServices ServiceHistory StackHistory GetTask ListTasks ServiceLogs Explain
         GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
         GetImage ListImages ListVolumes ListBackups ListCoverage ListTransfers ListBackupTargets
-        Stats GetUsage DiskUsage Watch WatchProblems Events
+        Stats GetUsage DiskUsage Watch WatchProblems Events RemoveToken
     """,
     api.USER_ROLE_DEPLOYER: """
         CreateService UpdateService RunService RemoveService Plan
@@ -62,7 +62,7 @@ _METHODS_BY_ROLE = {
     api.USER_ROLE_ADMIN: """
         UpdateCluster JoinTokens UnlockKey Backup UpdateNode RemoveNode Drill
         RotateRoot RemoveStolenNode
-        CreateUser GetUser ListUsers UpdateUser RemoveUser CreateToken RemoveToken
+        CreateUser GetUser ListUsers UpdateUser RemoveUser CreateToken
         CreateChannel GetChannel ListChannels RemoveChannel TestChannel
         CreateBackupTarget UpdateBackupTarget RemoveBackupTarget PruneBackups
         UpdateRegistry CreateRegistryCertificate
@@ -304,6 +304,9 @@ def _check_options(view: View, user: api.User, request: Message) -> None:
             for name in _image_names(view, request):
                 if not owns_stack(user, stack_of_image_name(view, name)):
                     raise refuse(user, f"pull {name} into the cluster for all stacks", _NO_PULL)
+        case api.RemoveTokenRequest():
+            if identify_token(view, request.reference).user_id not in ("", user.id):
+                action = "revoke another user's token"
         case api.RemoveVolumesRequest() if request.kept:
             action = "remove kept folders"
         case api.ListProcessesRequest() if request.ps_args not in _PS_ARGUMENTS:

@@ -28,6 +28,7 @@ from swarm.manager.core.rights.refusals import (
 from swarm.manager.core.rights.specs import Subject, find_excess
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import by_image
+from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import images
 from swarm.manager.core.volumes.groups import group_of
 from swarm.model.messages import copy_with
@@ -47,6 +48,8 @@ def check_transaction(view: View, user: api.User, transaction: api.Transaction) 
     """
     if is_admin(user):
         check_not_nested(view, transaction)
+        return
+    if _only_revokes_own_token(user, transaction):
         return
     has_status = any(change.HasField("task_status") for change in transaction.changes)
     if has_status or (transaction.changes and user.spec.role != api.USER_ROLE_DEPLOYER):
@@ -97,6 +100,16 @@ def _check_change(
             require_stack(user, stack_of_row(view, new), f"create {subject.name}")
             if isinstance(new, api.Volume) and (excess := find_excess(subject, new)):
                 raise refuse(user, *excess)
+
+
+def _only_revokes_own_token(user: api.User, transaction: api.Transaction) -> bool:
+    if len(transaction.changes) != 1:
+        return False
+    [change] = transaction.changes
+    expected = copy_with(user)
+    del expected.tokens[:]
+    expected.tokens.extend(token for token in user.tokens if token in change.replace.user.tokens)
+    return expected != user and change == replacement_of(expected)
 
 
 def _is_own_consent(

@@ -85,15 +85,25 @@ def add_token(view: View, user_id: str, token: api.Token) -> api.Transaction:
     return _replace_tokens(user, [*valid, token], token.who)
 
 
-def remove_token(view: View, reference: str, who: str) -> api.Transaction:
-    """Build the transaction that revokes the token whose id begins with `reference`."""
+def remove_token(
+    view: View, reference: str, who: str, owner: api.User | None = None
+) -> api.Transaction:
+    """Build the transaction that revokes the token whose id begins with `reference`.
+
+    With `owner`, only that user's tokens are searched, so that errors tell nothing about others.
+    """
     if not re.fullmatch("[a-z0-9]{1,25}", reference):
         # The reference may be the token itself, which must not be quoted.
         raise InvalidRequest(
             "This is not a token's ID. List the IDs with `swarmctl user token ls`."
         )
-    users = view.rows(api.User)
+    users = view.rows(api.User) if owner is None else [owner]
     found = [(user, one) for user in users for one in user.tokens if one.id.startswith(reference)]
+    if not found and owner is not None:
+        # NOT_FOUND would be committed, and a viewer must not be able to fill the log.
+        raise InvalidRequest(
+            f"You have no token {reference}. List yours with `swarmctl user token ls`."
+        )
     if not found:
         raise InvalidRequest(f"token {reference} not found", ErrorCode.NOT_FOUND)
     if len(found) > 1:

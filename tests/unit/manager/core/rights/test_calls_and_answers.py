@@ -17,7 +17,7 @@ from swarm.manager.core import audit, ownership, rights
 from swarm.manager.core.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest, Refused
 from swarm.manager.core.rights import calls, visible_fields
-from swarm.manager.core.validate import objects, volume_choices
+from swarm.manager.core.validate import objects, users, volume_choices
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import MARKER, StacksWithUsers, spec_of, stack_request
@@ -59,6 +59,32 @@ def test_method_above_the_role_or_unlisted_is_refused(cluster: StacksWithUsers) 
     for caller, method in (cluster.viewer, "SaveImage"), (cluster.deployer, "NewMethod"):
         with pytest.raises(Refused, match="needs the role"):
             cluster.call(caller, method, api.SaveImageRequest())
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda row: setattr(row.spec, "role", api.USER_ROLE_ADMIN),
+        lambda row: row.tokens.add(id="new"),
+        lambda row: row.tokens.add(id="cikey", expires_at_ns=2**62),
+    ],
+)
+def test_revocation_can_change_nothing_else(cluster: StacksWithUsers, change) -> None:
+    transaction = users.remove_token(cluster.store, "cikey", "ci")
+    user = cluster.user_of(cluster.deployer)
+    rights.check_transaction(cluster.store, user, transaction)
+    change(transaction.changes[0].replace.user)
+    with pytest.raises(Refused):
+        rights.check_transaction(cluster.store, user, transaction)
+
+
+def test_revocation_of_a_foreign_token_is_refused(cluster: StacksWithUsers) -> None:
+    assert_refused(cluster, api.RemoveTokenRequest(reference="vikey"))
+    own, foreign = (users.remove_token(cluster.store, key, "ci") for key in ("cikey", "vikey"))
+    own.MergeFrom(foreign)
+    for transaction in (own, foreign):
+        with pytest.raises(Refused):
+            rights.check_transaction(cluster.store, cluster.user_of(cluster.deployer), transaction)
 
 
 def test_call_that_names_another_stack_is_refused(cluster: StacksWithUsers) -> None:
