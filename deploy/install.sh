@@ -77,6 +77,10 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
+# swarmd doesn't start with another value. The list is that of swarm/model/host_access.py.
+kinds="privileged|devices|host-network|host-pid|host-ipc|all"
+printf %s, "$allow" | grep -Eqxz "( *($kinds)? *,)+" ||
+    fail "--allow $allow is invalid. Choose from $kinds, separated by commas." 125
 [ -d "${venv:-/}" ] || fail "$venv doesn't exist. Create it with deploy/environment.py --venv $venv"
 [ -z "$wheel" ] || [ -z "$venv" ] || fail "--wheel can't be used with --venv." 125
 # An unpacked release has its wheel next to its folder.
@@ -164,8 +168,13 @@ make_environment() {
     [ -z "$root" ] || set -- "$@" --root "$root"
     [ -z "$wheelhouse" ] || set -- "$@" --wheelhouse "$wheelhouse"
     "$@" --venv "$venv"
+    # A new system Python makes us install the same build again, and then no link or unit changes.
+    synced=$root$venv/swarm-synced
+    if [ -e "$synced" ] && [ -z "$(find "$root$venv/swarm-stamp" -newer "$synced")" ]; then return; fi
+    note_change
     # After a power cut, the unit must not name a build whose files are lost.
     sync -f "$root$venv"
+    touch "$synced"
 }
 
 # Let /opt/swarm lead to this build, and remove older ones. In 0.2.0, /opt/swarm itself was the build.

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm.model.host_access import KINDS
 from tests.support.needs import find_program, needs
 from tests.support.paths import ROOT
 
@@ -102,6 +103,33 @@ def test_venv_path_can_be_relative(tmp_path: Path) -> None:
     assert (tmp_path / "usr/local/bin/swarmd").readlink() == VENV / "bin/swarmd"
     unit = tmp_path / "usr/local/lib/systemd/system/swarmd.service"
     assert f"ExecStart={VENV}/bin/swarmd " in unit.read_text()
+
+
+@needs("systemd-sysusers")
+def test_only_a_rebuilt_environment_counts_as_a_change(tmp_path: Path) -> None:
+    deploy = shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
+    (deploy / "environment.py").write_text("print('same')")
+    build = tmp_path / "root/opt/swarm-builds/same"
+    (build / "bin").mkdir(parents=True)
+    for name in ("python", "sync"):
+        (build / "bin" / name).write_text(f"#!/bin/sh\necho {name}\n")
+        (build / "bin" / name).chmod(0o755)
+    (build / "swarm-stamp").touch()
+    install = (deploy / "install.sh", "--root", tmp_path / "root")
+    path = f"{build}/bin:{os.environ['PATH']}"
+    run(*install, PATH=path)
+    assert run(*install, PATH=path) == "same\nEverything is up to date.\n"
+    os.utime(build / "swarm-synced", (0, 0))  # The stamp is now newer, as after a rebuild.
+    assert run(*install, PATH=path) == "same\nsync\n"
+
+
+def test_install_checks_allow_before_anything_else(tmp_path: Path) -> None:
+    def is_accepted(kinds: str) -> bool:
+        words = [ROOT / "deploy/install.sh", "--allow", kinds, "--venv", tmp_path / "missing"]
+        return "--allow" not in subprocess.run(words, capture_output=True, text=True).stderr
+
+    assert all(map(is_accepted, ["all", ", ".join(KINDS)]))
+    assert not any(map(is_accepted, ["device", "all devices", 'all"', "all,\nx"]))
 
 
 def test_unpacked_release_uses_the_wheel_next_to_it(tmp_path: Path) -> None:
