@@ -32,6 +32,7 @@ _TUNNEL_CONNECT_S = 5  # the next manager is tried after this time
 _PROXY_LOGIN_S = 25  # ConnectTimeout also runs while the user answers a jump host's questions
 _RETRY_PAUSE_S = 10.0  # servers ban a client whose logins keep failing
 _EXIT_WAIT_S = 1.0
+_TUNNEL_ERROR_AGE_S = 30.0  # a call tries the other managers before it asks for the reason
 # This line separates a script's output from banners, and from the greetings of a login shell.
 _MARK = f"swarm-{os.urandom(8).hex()}"
 _MASTER_OPTIONS = (
@@ -91,6 +92,7 @@ class SshConnection:
         self.address = address
         self._lock = RLock()
         self._folder = ""
+        self._cleaner: subprocess.Popen[bytes] | None = None
         self._master: _Program | None = None
         self._forwarded: set[str] = set()
         self._failure, self._retry_at = "", 0.0
@@ -121,6 +123,7 @@ class SshConnection:
         self._forwarded.clear()
         # TMPDIR may be too long for the path of a socket.
         self._folder = self._folder or tempfile.mkdtemp(prefix="swarm-ssh-", dir="/tmp")
+        self._cleaner = self._cleaner or _start_cleaner(self._folder)
         Path(self._folder, "control").unlink(missing_ok=True)
         destination = self.address.to_arguments()
         options = [f"-o{option}" for option in _MASTER_OPTIONS]
@@ -141,8 +144,11 @@ class SshConnection:
         self._failure, self._retry_at = "The connection was closed.", math.inf
         if self._master is not None:
             self._master.close()
-        if self._folder:
+        if self._cleaner is not None:
             shutil.rmtree(self._folder, ignore_errors=True)
+            self._cleaner.kill()
+            self._cleaner.communicate()
+            self._cleaner = None
 
     def forward(self, target: str) -> str:
         """Return the path of a unix socket that leads to HOST:PORT, as the machine sees it.
@@ -160,8 +166,11 @@ class SshConnection:
             return path
 
     def explain_closed_tunnel(self) -> str:
-        """Return why the machine has refused to forward a connection, or ""."""
-        said = " ".join(self._master.last_lines.copy()) if self._master else ""
+        """Return why the machine has just refused to forward a connection, or ""."""
+        master = self._master
+        if master is None or time.monotonic() > master.last_line_at + _TUNNEL_ERROR_AGE_S:
+            return ""
+        said = master.last_lines[-1]
         if "administratively prohibited" in said:
             return (
                 f"The SSH server of {self.address.host} forbids tunnels. Set `AllowTcpForwarding "
@@ -228,6 +237,7 @@ class _Program:
         self._process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)
         self._reader: Thread | None = None
         self.last_lines = deque[str](maxlen=_LINES_SHOWN)
+        self.last_line_at = -math.inf
         self.lines = self._read_lines()
 
     def _read_lines(self) -> Iterator[str]:
@@ -240,6 +250,7 @@ class _Program:
                 raise SwarmError(f"The machine has printed over {_OUTPUT_BYTES_MAX >> 20} MiB.")
             if line := blank_unprintable(data.decode(errors="replace")).rstrip():
                 self.last_lines.append(line)
+                self.last_line_at = time.monotonic()
                 yield line
 
     def skip_to(self, line: str) -> bool:
@@ -273,6 +284,17 @@ class _Program:
             self._reader.join(_EXIT_WAIT_S)
         if self._reader is None or not self._reader.is_alive():
             self._process.stdout.close()
+
+
+def _start_cleaner(folder: str) -> subprocess.Popen[bytes]:
+    """Start a process that removes the folder if a signal ends this one, which closes the pipe."""
+    return subprocess.Popen(
+        ["sh", "-c", 'read -r line; rm -rf "$1"', "sh", folder],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
 
 
 def _quote_output(problem: str, lines: Iterable[str]) -> str:

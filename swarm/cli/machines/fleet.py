@@ -51,8 +51,14 @@ class Fleet:
                 machines.append(machine)
             except SwarmError as error:
                 problems.append(error.message)
-        problems += self.run(machines, Machine.take_survey)
-        return [machine for machine in machines if hasattr(machine, "survey")], problems
+        surveyed: set[Machine] = set()
+
+        def take_survey(machine: Machine) -> None:
+            machine.take_survey()
+            surveyed.add(machine)
+
+        problems += self.run(machines, take_survey)
+        return [machine for machine in machines if machine in surveyed], problems
 
     def run(self, machines: Iterable[Machine], step: Callable[[Machine], object]) -> list[str]:
         """Run a step on a few machines at a time, and return the errors."""
