@@ -31,7 +31,8 @@ def warn_of_escapes(program: Path) -> str:
     return (
         f"A hostile image or container may escape from runc {found[1]} ({', '.join(unfixed)}). "
         "No package changelog on this machine names a fix. Unless your distribution says that it "
-        "is fixed, install runc 1.2.8, 1.3.3 or a later release."
+        "is fixed, install runc 1.2.8, 1.3.3 or a later release from "
+        "https://github.com/opencontainers/runc/releases as /usr/local/bin/runc."
     )
 
 
