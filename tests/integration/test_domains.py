@@ -69,6 +69,22 @@ async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -
         await asyncio.to_thread(run)
 
 
+async def test_refused_domain_is_reported_with_its_line(swarmctl, monkeypatch) -> None:
+    def run() -> None:
+        for name in ("traefik-public", "traefik-certificates"):
+            swarmctl(f"network create {name}")
+        rights = "--role deployer --stack My.shop --stack blog --network traefik-public"
+        stranger = swarmctl(f"user create eve {rights} --domain b.org")[1].split()[0]
+        owner = swarmctl(f"user create ci {rights} --domain a.org")[1].split()[0]
+        monkeypatch.setenv("SWARM_TOKEN", stranger)
+        assert "compose.yaml:5: " in swarmctl("stack deploy -c compose.yaml My.shop")[1]
+        monkeypatch.setenv("SWARM_TOKEN", owner)
+        assert "Creating service" in swarmctl("stack deploy -c compose.yaml My.shop")[1]
+        assert "compose.yaml:5: " in swarmctl("stack deploy -c compose.yaml blog")[1]
+
+    await asyncio.to_thread(run)
+
+
 async def test_lowest_role_sees_certificates_arrive(swarmctl) -> None:
     def run() -> None:
         spec = api.UserSpec(annotations=api.Annotations(name="vi"), role=api.USER_ROLE_VIEWER)
