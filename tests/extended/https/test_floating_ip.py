@@ -33,6 +33,8 @@ def list_holders(lab: Lab) -> list[Node]:
 
 def wait_for_all(lab: Lab) -> Node:
     """Wait until every node can serve the address, and return its only holder."""
+    for node in lab.nodes:
+        node.open_client().close()
     lab.wait_for_nodes()
     for service in (KEEPALIVED, "traefik_traefik", "shop_web"):
         lab.wait_for_tasks(service, 3)
