@@ -124,6 +124,16 @@ TASKS_MAX = 350_000
 # The number of tasks per node is capped, because the leader checks all of a node's tasks whenever
 # that node changes.
 TASKS_PER_NODE_MAX = 2_000
+# Proxies list all services and networks every few seconds, so deployers share this much room for
+# their specs. Each node adds some.
+SPECS_BYTES_MAX = 16 << 20
+SPECS_BYTES_PER_NODE_MAX = 256 << 10
+# A spec's size is rounded up to this unit. So many small specs count, and a new tag is no growth.
+SPEC_UNIT_BYTES = 4 << 10
+# This equals DOMAINS_MAX of the certificate service, whose image lacks this module.
+CERTIFICATES_MAX = 300
+# The cluster chooses published ports from Docker's range.
+CHOSEN_PORTS = range(30_000, 32_768)
 # One call for the usage history asks at most this many nodes.
 USAGE_NODES_PER_CALL_MAX = 100
 USAGE_SERVICES_PER_CALL_MAX = 100
@@ -138,6 +148,12 @@ LISTED_DATA_BYTES_MAX = 16 << 20
 # A list of tasks repeats the service's spec for every task. This limit on the copies leaves room
 # for 100,000 tasks with a spec of 2.6 KiB, or 300,000 with one of 0.8 KiB.
 LISTED_SPECS_BYTES_MAX = 256 << 20
+# The limited sockets' lists show only a part of a larger spec.
+UNSHORTENED_SPEC_BYTES_MAX = 8 << 10
+# That part has room for the labels of 300 routes. A revision's tasks divide this room among them.
+LISTED_LABELS_BYTES_MAX = 256 << 10
+# Each task still gets this much, unless the list would exceed LISTED_SPECS_BYTES_MAX.
+LISTED_TASK_BYTES_MIN = 2 << 10
 # The number of retained snapshots is capped because each is as large as the whole store.
 SNAPSHOTS_KEPT_MAX = 100
 # Each former root adds a certificate to every handshake. OpenSSL and gRPC accept this many.
@@ -289,6 +305,8 @@ IMAGE_NAMES_MAX = 1_000
 # Work that shows no progress and no failure counts as hung after this time. A slow machine can
 # need a minute to start one Python process (decision 89).
 HANG_TIMEOUT_S = 300.0
+# A deployer's task keeps at most as much log as with Docker's driver `local`.
+DEPLOYER_LOG_OPTIONS_MAX = {"max-size": 20 << 20, "max-file": 5, "max-buffer-size": 4 << 20}
 # An image can make runc wait forever, and only a few containers start at the same time.
 CONTAINER_START_S_MAX = 60
 # swarm.snapshot.before may write a large dump, but must not block the later backups forever.

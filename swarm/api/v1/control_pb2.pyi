@@ -881,12 +881,17 @@ Global___GetServiceResponse: _TypeAlias = GetServiceResponse  # noqa: Y015
 class ListServicesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    SHORT_SPECS_FIELD_NUMBER: _builtins.int
+    short_specs: _builtins.bool
+    """Show only the name, mode, image, labels, networks and ports of a large spec, as far as they fit."""
     def __init__(
         self,
+        *,
+        short_specs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["short_specs", b"short_specs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2019,12 +2024,17 @@ Global___GetConfigResponse: _TypeAlias = GetConfigResponse  # noqa: Y015
 class ListConfigsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    ONLY_CERTIFICATES_FIELD_NUMBER: _builtins.int
+    only_certificates: _builtins.bool
+    """List only the configs with the label swarm.certificate. Managers of 0.2.0 list all."""
     def __init__(
         self,
+        *,
+        only_certificates: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_certificates", b"only_certificates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2816,6 +2826,9 @@ class ListTasksRequest(_message.Message):
 
     SERVICE_IDS_FIELD_NUMBER: _builtins.int
     NODE_IDS_FIELD_NUMBER: _builtins.int
+    SHORT_SPECS_FIELD_NUMBER: _builtins.int
+    short_specs: _builtins.bool
+    """See ListServicesRequest.short_specs. Such a list is never refused for its size."""
     @_builtins.property
     def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Filters by service and by node. An empty list matches everything."""
@@ -2827,10 +2840,11 @@ class ListTasksRequest(_message.Message):
         *,
         service_ids: _abc.Iterable[_builtins.str] | None = ...,
         node_ids: _abc.Iterable[_builtins.str] | None = ...,
+        short_specs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_ids", b"node_ids", "service_ids", b"service_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_ids", b"node_ids", "service_ids", b"service_ids", "short_specs", b"short_specs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

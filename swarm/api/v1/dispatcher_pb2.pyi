@@ -367,6 +367,7 @@ class IngressService(_message.Message):
     STACK_FIELD_NUMBER: _builtins.int
     CREATED_AT_NS_FIELD_NUMBER: _builtins.int
     FIRST_HOSTNAME_FIELD_NUMBER: _builtins.int
+    LATE_NAMES_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
@@ -391,6 +392,10 @@ class IngressService(_message.Message):
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkReference]:
         """The service's networks, with its aliases on each."""
 
+    @_builtins.property
+    def late_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """See Service.late_names."""
+
     def __init__(
         self,
         *,
@@ -403,11 +408,12 @@ class IngressService(_message.Message):
         stack: _builtins.str = ...,
         created_at_ns: _builtins.int = ...,
         first_hostname: _builtins.str = ...,
+        late_names: _abc.Iterable[_builtins.str] | None = ...,
         confined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "late_names", b"late_names", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
