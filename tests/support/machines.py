@@ -157,8 +157,10 @@ class Machine:
         for identity in filter(None, map(identity_of, [self.state, *self.state.glob("*")])):
             count_daemons()
             pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"
-            for path in [*cgroup.CGROUPS.glob(pattern), *cgroup.CGROUPS.glob(f"pids/{pattern}")]:
-                cgroup.remove_group(f"/{path.name}")
+            for parent in ("", cgroup.DEPLOYERS_GROUP):
+                for root in (cgroup.CGROUPS, cgroup.CGROUPS / "pids"):
+                    for path in list(Path(f"{root}{parent}").glob(pattern)):
+                        cgroup.remove_group(f"{parent}/{path.name}")
 
 
 class Machines:

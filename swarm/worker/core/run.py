@@ -16,6 +16,7 @@ from swarm.model.containers import (
 )
 from swarm.model.defaults import stop_grace_s
 from swarm.model.host_access import missing_access, needed_access
+from swarm.model.limits import DEPLOYER_LOG_OPTIONS_MAX
 from swarm.model.modes import is_job
 from swarm.model.networks import (
     LOCALHOST,
@@ -27,6 +28,7 @@ from swarm.model.placeholders import Values, expand_container, placeholder_value
 from swarm.model.reference import is_demo
 from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.model.tasks import container_name_of
+from swarm.model.units import parse_bytes
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.runtime.port import (
@@ -143,7 +145,7 @@ def task_run(
         container_id=container_id_of_task(task, spec),
         keeps_files=is_container(spec),
         resources=spec.task.resources,
-        log_driver=spec.task.log_driver,
+        log_driver=_limit_log(spec.task.log_driver) if spec.confined else spec.task.log_driver,
         files=files,
         ports=tuple(dict.fromkeys(port for port, _, _ in published_ports(spec))),
         registry_auth=dependencies.logins.get(task.service_id, ""),
@@ -156,6 +158,19 @@ def task_run(
         predefined_network=predefined_network_of(spec.task),
         is_confined=spec.confined,
     )
+
+
+def _limit_log(wanted: api.LogDriver) -> api.LogDriver:
+    """Lower a deployer's log options. A refusal would stop many ordinary Compose files."""
+    driver = deepcopy(wanted)
+    for name, most in DEPLOYER_LOG_OPTIONS_MAX.items():
+        try:
+            is_allowed = name not in wanted.options or 0 < parse_bytes(wanted.options[name]) <= most
+        except ValueError:
+            is_allowed = False
+        if not is_allowed:
+            driver.options[name] = str(most)
+    return driver
 
 
 def _engine_networks(

@@ -173,6 +173,12 @@ class TaskRun:
         container.image = image
         return replace(self, container=container)
 
+    def choose_pids_limit(self, default: int) -> int:
+        """Return the limit on processes. A deployer can only lower the node's default."""
+        wanted = self.resources.pids_limit
+        is_lifted = self.is_confined and default and not 0 < wanted < default
+        return default if is_lifted else wanted or default
+
     def with_mounts(self, mounts: Sequence[api.Mount]) -> TaskRun:
         container = deepcopy(self.container)
         container.ClearField("mounts")

@@ -349,7 +349,7 @@ def use_machines(made: Machines) -> Generator[list[Node]]:
         machines = [Node.on_machine(machine) for machine in made.all.values()]
         for machine in (machine for machine in machines if machine.process.exists()):
             listed = machine.shell("cat /proc/[0-9]*/cgroup || true")
-            groups.update(re.findall(r":(/swarm-\S+|/docker/\S+)", listed))
+            groups.update(re.findall(r":(/swarm[-_]\S+|/docker/\S+)", listed))
         made.close()
         for group in groups:
             remove_group(group)

@@ -1,4 +1,4 @@
-"""Names and removes the cgroups of containers (v1, hybrid or v2)."""
+"""Names, limits and removes the cgroups of containers (v1, hybrid or v2)."""
 
 from __future__ import annotations
 
@@ -10,6 +10,13 @@ from swarm.worker.runtime.measured import CGROUPS, is_unified
 
 # One container can use this share of the machine's processes, like a unit of systemd.
 _PIDS_SHARE = 0.15
+# All deployers' tasks are below this cgroup, so more replicas get no more of the machine. With
+# this name, it has the same path if Docker lets systemd manage its cgroups.
+DEPLOYERS_GROUP = "/swarm_deployers.slice"
+# Together they get the processes of this many containers.
+_DEPLOYERS_PIDS_FACTOR = 3
+# They leave this much memory to swarmd and the system, or a quarter on a small machine.
+_KEPT_MEMORY_BYTES = 1 << 30
 
 
 def group_path(name: str) -> str:
@@ -51,6 +58,20 @@ def default_pids_limit() -> int:
         int(Path("/proc/sys/kernel", name).read_text()) for name in ("pid_max", "threads-max")
     )
     return int(_PIDS_SHARE * min(limits))
+
+
+def limit_deployers() -> None:
+    """Limit the deployers' cgroup, which the runtime creates when their first task starts."""
+    total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    memory = total - min(_KEPT_MEMORY_BYTES, total // 4)
+    for controller, name, value in (
+        ("pids", "max", _DEPLOYERS_PIDS_FACTOR * default_pids_limit()),
+        ("memory", "max" if is_unified() else "limit_in_bytes", memory),
+    ):
+        root = CGROUPS if is_unified() else CGROUPS / controller
+        # The node may have no deployer's task, may lack the controller, or may run without root.
+        with suppress(OSError):
+            Path(f"{root}{DEPLOYERS_GROUP}/{controller}.{name}").write_text(str(value))
 
 
 def remove_group(group: str) -> bool:
