@@ -58,7 +58,7 @@ class Client(Connection):
         self.containers = Containers(self)
         self.nodes = Nodes(self, "Node")
         self.secrets = SpecCollection[api.Secret, api.SecretSpec](self, "Secret")
-        self.configs = SpecCollection[api.Config, api.ConfigSpec](self, "Config")
+        self.configs = Configs(self, "Config")
         self.networks = Networks(self, "Network")
         self.stacks = Stacks(self)
         self.images = Images(self)
@@ -155,7 +155,17 @@ class SpecCollection(Collection[Item], Generic[Item, Spec]):
         return getattr(self._call(f"Update{self._kind}", **fields), self._field)
 
 
+class Configs(SpecCollection[api.Config, api.ConfigSpec]):
+    def list_certificates(self) -> Sequence[api.Config]:
+        """List the certificate service's configs. A manager of 0.2.0 lists all configs."""
+        return self._call("ListConfigs", only_certificates=True).configs
+
+
 class Services(Collection[api.ServiceView]):
+    def list(self, *, deadline_s: float | None = None) -> Sequence[api.ServiceView]:
+        short_specs = self._connection.short_specs
+        return self._call("ListServices", deadline_s, short_specs=short_specs).services
+
     def create(
         self, spec: api.ServiceSpec, *, registry_auth: str = ""
     ) -> api.CreateServiceResponse:
@@ -311,6 +321,7 @@ class Tasks(_Calls):
     ) -> Sequence[api.TaskView]:
         """List the tasks of the given services and nodes. An empty filter matches all tasks."""
         request = api.ListTasksRequest(service_ids=service_ids, node_ids=node_ids)
+        request.short_specs = self._connection.short_specs
         return self._connection.call(lambda s: s.control.ListTasks, request, deadline_s).tasks
 
     def stats(self, request: api.StatsRequest) -> Iterator[api.StatsResponse]:

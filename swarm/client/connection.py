@@ -116,6 +116,8 @@ class Connection:
         self._acts_for = acts_for
         self._acts_as: Visitor | None = None
         self._accepts_local = False
+        # If True, lists of services and tasks show only a part of each large spec.
+        self.short_specs = False
         self._on_token_update: Callable[[api.Credentials], None] | None = None
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
@@ -159,6 +161,7 @@ class Connection:
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
         other._acts_as = acts_as or self._acts_as  # noqa: SLF001
         other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
+        other.short_specs = self.short_specs
         other._on_token_update = self._on_token_update  # noqa: SLF001
         return other
 

@@ -151,6 +151,30 @@ def test_proxy_sees_new_tasks_and_changed_nodes(manager: Manager) -> None:
     until(lambda: "rack" in manager.read(Access.READ, "/nodes/{id}"), saying="the new label")
 
 
+def test_large_service_makes_no_list_large(manager: Manager) -> None:
+    large = {f"v{n}": "x" * 100_000 for n in range(4)}
+    container = {"Image": "swarm/demo", "Labels": large, "Env": [f"{large['v0']}=1"]}
+    spec = {
+        "Name": "large",
+        "Labels": large | {"prometheus-job": "large"},
+        "Mode": {"Replicated": {"Replicas": 300}},
+        "TaskTemplate": {"ContainerSpec": container, "Placement": {"Constraints": ["node.id==x"]}},
+    }
+    assert manager.call(Access.FULL, "POST", "/services/create", spec)[0] == 201
+
+    def count_tasks(filters: dict[str, list[str]]) -> int:
+        _, text = manager.call(Access.READ, "GET", f"/tasks?filters={quote(json.dumps(filters))}")
+        return text.count('"ServiceID"')
+
+    until(lambda: count_tasks({"label": ["prometheus-job"]}) == 300, saying="all tasks")
+    for route in READABLE:
+        assert len(manager.read(Access.READ, route)) < 1 << 20
+    web = json.loads(manager.read(Access.READ, "/services/{id}"))["ID"]
+    # So many requests are answered from one list of all tasks.
+    assert {count_tasks({"service": [web], "desired-state": ["running"]}) for _ in range(60)} == {1}
+    assert manager.call(Access.FULL, "DELETE", "/services/large")[0] == 200
+
+
 def test_certificate_config_is_created_updated_and_removed(manager: Manager) -> None:
     def call(method: str, path: str, body: Any = None) -> tuple[int, str]:
         return manager.call(Access.CERTIFICATES, method, f"/configs{path}", body)

@@ -10,7 +10,7 @@ from functools import partial
 
 from swarm import api
 from swarm.client import AmbiguousError, NotFoundError
-from swarm.client.operations.secrets_configs import CONFIG
+from swarm.client.operations.filters import matcher
 from swarm.gateways.engine_api.logs import stream_events
 from swarm.gateways.engine_api.protocol import Handler, Request, Response, Route
 from swarm.gateways.engine_api.recent import use_recent_lists
@@ -73,7 +73,8 @@ def _check_patterns(patterns: Iterable[str]) -> None:
 
 
 def _list_configs(request: Request) -> list[Json]:
-    configs = CONFIG.find(request.client, request.filters)
+    passes = matcher(request.client, "config", request.filters)
+    configs = filter(passes, request.client.configs.list_certificates())
     return [config_to_json(config) for config in configs if is_certificate_config(config.spec)]
 
 
@@ -100,7 +101,7 @@ def _create_config(request: Request) -> Response:
     _refuse_in_rehearsal(request)
     configs, spec = request.client.configs, codec.from_json(api.ConfigSpec, request.body)
     with _creating:
-        count = sum(is_certificate_config(config.spec) for config in configs.list())
+        count = sum(is_certificate_config(config.spec) for config in configs.list_certificates())
         certificate_configs.check_create(spec, count)
         return Response(201, {"ID": configs.create(spec).id})
 

@@ -45,7 +45,9 @@ async def _serve_for_swarmd(
 ) -> None:
     swarmd_socket, access = arguments
     swarmd = Endpoint(f"unix://{swarmd_socket}", f"unix:{swarmd_socket}", is_unix=True)
-    await serve(Client([swarmd]), listening, stop, Access(access))
+    client = Client([swarmd])
+    client.short_specs = access != Access.FULL
+    await serve(client, listening, stop, Access(access))
 
 
 if __name__ == "__main__":

@@ -18,6 +18,8 @@ from swarm.model.docker.json_values import Json
 # Traefik needs about 3 s to read 1,000 services, and a list should last that long. Traefik reads
 # them again every 5 s, and should then get a new list.
 _AGE_MAX_S = 4.0
+# This many requests in that time are passed on, so that a few never wait for a list of everything.
+_PASSED_ON_MAX = 50
 _RUNNING = {"desired-state": ["running"]}
 
 
@@ -27,14 +29,17 @@ class _RecentList:
     def __init__(self, handler: Handler, query: Mapping[str, str], field: str) -> None:
         self._handler, self._query, self._field = handler, query, field
         self._lock = threading.Lock()
-        self._expires_at = 0.0
+        self._expires_at, self._requests = 0.0, 0
         self._objects_by_value: dict[str, list[Json]] = {}
 
     def find(self, request: Request, value: str) -> list[Json]:
-        """Return the objects whose field has this value. List them again if the list is too old."""
+        """Return the objects whose field has this value, or [] if the managers should answer."""
         with self._lock:
             if time.monotonic() >= self._expires_at:
                 self._objects_by_value = {}
+                self._expires_at, self._requests = time.monotonic() + _AGE_MAX_S, 0
+            self._requests += 1
+            if self._requests == _PASSED_ON_MAX + 1:
                 for one in self._handler(replace(request, query=self._query)):
                     self._objects_by_value.setdefault(one[self._field], []).append(one)
                 self._expires_at = time.monotonic() + _AGE_MAX_S

@@ -4,6 +4,7 @@ from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.store import redacted
+from swarm.manager.core.store.kinds import by_certificate
 from swarm.manager.core.validate import secrets_configs
 from swarm.model.limits import LISTED_DATA_BYTES_MAX
 
@@ -62,7 +63,8 @@ class SecretConfigMethods(ControlRequests):
     ) -> api.ListConfigsResponse:
         await self.read(context)
         answer, size = api.ListConfigsResponse(), 0
-        for config in self.store.rows(api.Config):
+        certificates = self.store.find(api.Config, by_certificate, True)
+        for config in certificates if request.only_certificates else self.store.rows(api.Config):
             size += config.ByteSize()
             listed = answer.configs.add()
             if size <= LISTED_DATA_BYTES_MAX:

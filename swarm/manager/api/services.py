@@ -17,6 +17,7 @@ from swarm.manager.core.validate import objects, resolve, service
 from swarm.manager.core.validate.node_support import why_no_network
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.defaults import REPLICAS
+from swarm.model.limits import UNSHORTENED_SPEC_BYTES_MAX
 from swarm.model.login import restrict_to_registry
 from swarm.model.modes import is_per_node, replicas_in
 
@@ -81,7 +82,10 @@ class ServiceMethods(ControlRequests):
         async for listed in cooperative_iter(store.services(), _SERVICES_PER_TURN):
             # The service may have been changed or removed while this loop yielded.
             if (row := store.service(listed.id)) is not None:
-                answer.services.append(service_view(row, store))
+                answer.services.append(service_view(row, store, short=request.short_specs))
+                spec = store.spec(row.id, row.revision) if request.short_specs else None
+                if spec is not None and spec.ByteSize() > UNSHORTENED_SPEC_BYTES_MAX:
+                    await asyncio.sleep(0)  # Thousands of labels take milliseconds.
         return answer
 
     @on_leader

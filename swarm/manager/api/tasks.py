@@ -1,5 +1,6 @@
 """Control API methods for tasks, their logs and their resource usage."""
 
+import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import aclosing
@@ -17,9 +18,14 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import resolve
 from swarm.manager.logs import Backlog, LogBroker
-from swarm.model.limits import LISTED_SPECS_BYTES_MAX
+from swarm.model.limits import (
+    LISTED_LABELS_BYTES_MAX,
+    LISTED_SPECS_BYTES_MAX,
+    LISTED_TASK_BYTES_MIN,
+)
 from swarm.model.messages import copy_with
 from swarm.model.restart import has_run
+from swarm.model.short_specs import shorten_spec
 from swarm.model.tasks import has_process, is_terminal
 
 _T = TypeVar("_T")
@@ -81,9 +87,14 @@ class TaskMethods(ControlRequests):
         store = self.store
         answer = api.ListTasksResponse()
         tasks = list(self._filter_tasks(request))
-        _check_list_size(tasks, store)
+        short_specs: dict[tuple[str, int], api.ServiceSpec] = {}
+        if request.short_specs:
+            short_specs = await _shorten_specs(tasks, store)
+        else:
+            _check_list_size(tasks, store)
         async for task in cooperative_iter(tasks):
-            answer.tasks.append(task_view(task, store))
+            short_spec = short_specs.get((task.service_id, task.revision))
+            answer.tasks.append(task_view(task, store, short_spec))
         return answer
 
     async def ServiceLogs(
@@ -167,6 +178,21 @@ class TaskMethods(ControlRequests):
 def _log_response(batch: api.LogBatch, *, is_unsorted: bool = False) -> api.ServiceLogsResponse:
     warnings = [batch.error] if batch.error else []
     return api.ServiceLogsResponse(lines=batch.lines, warnings=warnings, is_unsorted=is_unsorted)
+
+
+async def _shorten_specs(
+    tasks: Collection[api.Task], view: View
+) -> dict[tuple[str, int], api.ServiceSpec]:
+    """Return the spec to show for each service id and revision. More copies get less room each."""
+    copies = Counter((task.service_id, task.revision) for task in tasks)
+    specs: dict[tuple[str, int], api.ServiceSpec] = {}
+    async for revision, count in cooperative_iter(copies.items()):
+        if (spec := view.spec(*revision)) is not None:
+            room = max(LISTED_TASK_BYTES_MIN, LISTED_LABELS_BYTES_MAX // count)
+            specs[revision] = shorten_spec(spec, min(room, LISTED_SPECS_BYTES_MAX // len(tasks)))
+            if specs[revision] is not spec:
+                await asyncio.sleep(0)  # Thousands of labels take milliseconds.
+    return specs
 
 
 def _check_list_size(tasks: Iterable[api.Task], view: View) -> None:

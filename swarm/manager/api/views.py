@@ -9,8 +9,10 @@ from swarm.manager.core.transfers.drains import find_unmoved
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
+from swarm.model.limits import LISTED_LABELS_BYTES_MAX
 from swarm.model.modes import desired_tasks, is_job
 from swarm.model.schedules import is_idle, is_scheduled
+from swarm.model.short_specs import is_small, shorten_spec
 from swarm.model.tasks import is_desired_running
 
 
@@ -43,16 +45,17 @@ def manager_view(member: api.Member, manager: Manager) -> api.ManagerView:
     )
 
 
-def service_view(service: api.Service, store: Store) -> api.ServiceView:
+def service_view(service: api.Service, store: Store, *, short: bool = False) -> api.ServiceView:
+    spec = store.spec(service.id, service.revision)
     count = store.task_count(service.id)
     answer = api.ServiceView(
         service=redacted(service),
-        spec=store.spec(service.id, service.revision),
+        spec=shorten_spec(spec, LISTED_LABELS_BYTES_MAX) if short and spec else spec,
         running_tasks=count.running,
     )
     if service.previous_revision:
         previous = store.spec(service.id, service.previous_revision)
-        if previous is not None:
+        if previous is not None and (not short or is_small(previous)):
             answer.previous_spec.CopyFrom(previous)
     row = store.revision_row(service.id, service.revision)
     answer.spec_created_at_ns = row.meta.created_at_ns if row is not None else 0
@@ -70,10 +73,12 @@ def service_view(service: api.Service, store: Store) -> api.ServiceView:
     return answer
 
 
-def task_view(task: api.Task, view: View) -> api.TaskView:
+def task_view(
+    task: api.Task, view: View, short_spec: api.ServiceSpec | None = None
+) -> api.TaskView:
     answer = api.TaskView(
         task=task,
-        spec=view.spec(task.service_id, task.revision),
+        spec=short_spec or view.spec(task.service_id, task.revision),
         node_down=is_on_down_node(view, task),
         left_as_is=is_left_as_is(view, task),
         is_stateful=bool(records_of_task(view, task)),

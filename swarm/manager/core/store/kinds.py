@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.docker.certificate_configs import is_certificate_config
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.networks import dns_names_of, parse_subnet
 from swarm.model.reference import image_key
@@ -142,6 +143,10 @@ def by_role(node: api.Node) -> tuple[int]:
 
 def by_stack_label(row: api.ServiceRevision | api.Secret | api.Config | api.Network) -> tuple[str]:
     return (stack_of(row.spec.annotations.labels),)
+
+
+def by_certificate(config: api.Config) -> list[bool]:
+    return [True] if is_certificate_config(config.spec) else []
 
 
 def by_ingress(network: api.Network) -> tuple[bool]:
@@ -334,7 +339,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Config,
         api.TABLE_CONFIG,
-        indexes=[by_stack_label],
+        indexes=[by_stack_label, by_certificate],
         names=lambda config: [config.spec.annotations.name],
         ids_in_spec=lambda spec: [config.config_id for config in spec.task.container.configs],
     ),
