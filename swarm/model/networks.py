@@ -127,6 +127,11 @@ def dns_names_of(spec: api.ServiceSpec) -> list[tuple[str, str]]:
     ]
 
 
+def name_key(network_id: str, name: str) -> str:
+    """Return the entry of `Service.late_names` for a lowercase name."""
+    return f"{network_id}/{name}"
+
+
 def ingress_ports(ports: Iterable[api.PortConfig]) -> list[api.PortConfig]:
     """Return the ports that are published on every node."""
     return [port for port in ports if port.publish_mode == api.PUBLISH_MODE_INGRESS]

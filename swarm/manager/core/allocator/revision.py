@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.allocator.addresses import pick_service_addresses, reserve_addresses
+from swarm.manager.core.allocator.names import find_late_names
 from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
@@ -210,7 +211,7 @@ def _runs_everywhere(view: View, service: api.Service) -> bool:
 
 
 def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
-    """Return a copy of the service with the ports and virtual addresses that `spec` needs."""
+    """Return a copy of the service with the ports, addresses and names that `spec` needs."""
     service = copy_with(current)
     service.ClearField("quarantine")
     start = int(service.id, 36) if service.id.isalnum() else 0
@@ -226,6 +227,7 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
         service.reserved_addresses.extend(reserve_addresses(view, current, spec))
     publishes = bool(ingress_ports(filled)) and not predefined_network_of(spec.task)
     service.addresses.extend(pick_service_addresses(view, current, spec, publishes=publishes))
+    service.late_names[:] = find_late_names(view, current, spec)
     return service
 
 

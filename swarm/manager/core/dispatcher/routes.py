@@ -274,6 +274,7 @@ def _describe_service(service: api.Service, spec: api.ServiceSpec) -> api.Ingres
         stack=project_of(spec),
         created_at_ns=service.meta.created_at_ns,
         first_hostname=first_hostname_of(spec),
+        late_names=service.late_names,
         confined=spec.confined,
         ports=ingress_ports(service.ports),
         networks=overlay_networks_of(spec.task),

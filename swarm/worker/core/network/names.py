@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.containers import compose_container_name, resolves_to_itself
-from swarm.model.networks import ip_of, split_link
-from swarm.model.stacks import project_of
+from swarm.model.networks import ip_of, name_key, split_link
+from swarm.model.stacks import project_of, stack_of_name
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
 from swarm.worker.core.network.routes import Link, RouteChanges, RouteRows, TaskRoute
 from swarm.worker.core.network.subsets import TaskIndex
@@ -84,6 +84,8 @@ class _Record(NamedTuple):
     is_primary: bool = False
     # The values are virtual addresses that lead to no task at the moment.
     is_idle: bool = False
+    # Another stack had the name first.
+    is_late: bool = False
 
 
 class NameTable:
@@ -178,10 +180,10 @@ class NameTable:
         if not found:
             return None
 
-        def rank(network_id: str, record: _Record) -> tuple[int, int, int, bool, bool]:
-            distance, age = _rank_stack(asker, record)
+        def rank(network_id: str, record: _Record) -> tuple[object, ...]:
+            distance, seniority = _rank_stack(asker, record)
             is_clear = not self._routes.networks[network_id].spec.encrypted
-            return distance, record.kind, age, is_clear, not record.is_primary
+            return distance, record.kind, seniority, is_clear, not record.is_primary
 
         best_network_id, best = min(found, key=lambda pair: rank(*pair))
         sharing = [
@@ -260,7 +262,7 @@ class NameTable:
                     or _build_shared_record(service, network, name, named)
                     or _build_task_record(service, network, name, named)
                 ):
-                    yield record
+                    yield record._replace(is_late=_is_late(key, record))
 
 
 def list_service_names(service: api.IngressService) -> list[str]:
@@ -273,25 +275,39 @@ def list_service_names(service: api.IngressService) -> list[str]:
     return sorted({name.lower() for name in (service.service_name, *aliases)})
 
 
-def _rank_stack(asker: Asker, record: _Record) -> tuple[int, int]:
-    """Return a sort key that puts the asker's stack first, and other services oldest first.
+def _rank_stack(asker: Asker, record: _Record) -> tuple[int, tuple[bool, int]]:
+    """Return a sort key that puts the asker's stack first, then the name's owner, then the oldest.
 
     Names that a deployer has chosen come last, so that they take no name from another stack.
     """
     service = record.service
     if service.stack == asker.stack:
-        return 0, 0
+        return 0, (False, 0)
     is_chosen = service.confined and record.kind != _Kind.FULL_NAME
-    return 1 + is_chosen, service.created_at_ns
+    # Managers can't tell which names the placeholders of a hostname will give.
+    is_unjudged = is_chosen and record.kind == _Kind.HOSTNAME and not service.first_hostname
+    return 1 + is_chosen, (record.is_late or is_unjudged, service.created_at_ns)
+
+
+def _is_late(key: _Key, record: _Record) -> bool:
+    network_id, name = key
+    service = record.service
+    if record.kind == _Kind.HOSTNAME:
+        if not service.first_hostname:
+            return stack_of_name(name) not in ("", service.stack.lower())
+        name = service.first_hostname
+    return name_key(network_id, name.removeprefix("tasks.")) in service.late_names
 
 
 def _is_private(name: str, record: _Record) -> bool:
     """Return True if only the service's own stack may get this record.
 
-    A deployer could otherwise answer for a host such as api.example.com.
+    A deployer could otherwise answer for a host such as api.example.com, or for another stack's
+    service while that is deployed again.
     """
     is_chosen = record.kind in (_Kind.ALIAS, _Kind.HOSTNAME)
-    return record.service.confined and is_chosen and "." in name.removeprefix("tasks.")
+    has_dot = "." in (name.removeprefix("tasks.") if record.kind == _Kind.ALIAS else name)
+    return record.service.confined and (record.is_late or (is_chosen and has_dot))
 
 
 def _rank_network(network: api.Network) -> tuple[bool, str]:

@@ -170,3 +170,23 @@ def test_deployer_takes_no_name_from_another_stack() -> None:
     for name in ("api.example.com", "pay.example.com"):
         assert resolve(name, [taker]) == []
         assert resolve(name, [taker], "shop_web")
+
+
+@pytest.mark.parametrize("confined", [True, False])
+def test_older_service_does_not_get_a_late_name(confined: bool) -> None:
+    late = {"confined": confined, "late_names": ["proxy/api"]}
+    shop = build_service("shop_api", "proxy", 10, ("tasks.api", READY), **late)
+    bank = build_service("bank_api", "proxy", 20, ("b", READY), confined=confined)
+    assert resolve("API", [shop, bank]) == ["10.0.1.20"]
+    assert resolve("tasks.api", [shop, bank]) == ["10.0.1.21"]
+    assert resolve("api", [shop, bank], "shop_web") == ["10.0.1.10"]
+    for name in ("api", "tasks.api", "api.proxy"):
+        assert bool(resolve(name, [shop])) is not confined
+
+
+def test_placeholders_in_a_hostname_take_no_name() -> None:
+    tasks = ((name, READY) for name in ("mq", "tasks.api", "bank_api"))
+    shop = build_service("shop_app", "proxy", 10, *tasks, confined=True)
+    bank = build_service("bank_q", "proxy", 20, ("mq", READY), confined=True, first_hostname="mq")
+    assert resolve("mq", [shop, bank]) == ["10.0.1.21"]
+    assert resolve("tasks.api", [shop]) == resolve("bank_api", [shop]) == []

@@ -1,0 +1,40 @@
+"""Gives a name on a network to the stack that had it first (decision 95)."""
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_dns_name
+from swarm.model.networks import dns_names_of, name_key
+from swarm.model.stacks import project_of, stack_of_name
+
+
+def find_late_names(view: View, current: api.Service, spec: api.ServiceSpec) -> list[str]:
+    """Return `Service.late_names` for a service that gets this spec.
+
+    A name is judged only when the service gains it. So it stays late while its owner is removed
+    and deployed again.
+    """
+    kept = set(dns_names_of(view.spec(current.id, current.revision) or api.ServiceSpec()))
+    late = set(current.late_names)
+    return [
+        name_key(*key)
+        for key in dns_names_of(spec)
+        if (name_key(*key) in late if key in kept else _is_taken(view, spec, *key))
+    ]
+
+
+def _is_taken(view: View, spec: api.ServiceSpec, network_id: str, name: str) -> bool:
+    stack, is_full_name = _stack_of(spec), name == spec.annotations.name.lower()
+    if not is_full_name and stack_of_name(name) not in ("", stack.lower()):
+        return True  # The alias bank_api looks like a full name in the stack bank.
+    return any(
+        (other := view.service(row.service_id)) is not None
+        and other.revision == row.revision
+        and _stack_of(row.spec) != stack
+        and name_key(network_id, name) not in other.late_names
+        and (not is_full_name or other.name.lower() == name)
+        for row in view.find(api.ServiceRevision, by_dns_name, (network_id, name))
+    )
+
+
+def _stack_of(spec: api.ServiceSpec) -> str:
+    return project_of(spec) or stack_of_name(spec.annotations.name)
