@@ -333,6 +333,14 @@ def roll_back_to_host_access(cluster: CheckedCluster, user: Client) -> Steps:
     )
 
 
+def hoard_in_two_stacks(cluster: CheckedCluster, _user: Client) -> Steps:
+    """Let a deployer ask for more than its share, in two stacks that match its pattern."""
+    team = Team(cluster)
+    deployer = yield from team._create_user(api.USER_ROLE_DEPLOYER, ["pr-*"], host_access=False)
+    for name in ("pr-1", "pr-2"):
+        yield from team._hoard(deployer, name, 0.3)
+
+
 def upgrade_while_worker_is_down(cluster: CheckedCluster, _user: Client) -> Steps:
     """Upgrade one worker long after the other nodes, and then give it the old version again."""
 
@@ -384,6 +392,7 @@ EXTENDED_SCRIPTS: dict[str, tuple[Script, str]] = {
     ),
     "start-takes-used-port": (start_two_containers_on_one_port, CONVERGES),
     "internal-network-open": (run_task_on_internal_network, CONVERGES),
+    "pattern-without-share": (hoard_in_two_stacks, "a deployer leaves as much as it takes"),
     "rollback-unchecked": (roll_back_to_host_access, "a deployer gets no host access"),
     "times-overflow": (fail_with_endless_restart_delay, "decisions do not fail"),
     "walk-gives-up": (place_tasks_on_the_only_fitting_node, CONVERGES),

@@ -76,6 +76,7 @@ def commit(
 def check_transaction(store: Store, user: api.User, transaction: api.Transaction) -> None:
     """Raise InvalidRequest if the user may not make these changes, or they harm data or routes."""
     rights.check_transaction(store, user, transaction)
+    rights.check_shares(store, user, transaction)
     visible_data.check_transaction(store, transaction)
     routes = ProxyRoutes(store)
     for row in visible_data.new_revisions(transaction):

@@ -7,6 +7,8 @@ from fnmatch import fnmatchcase
 
 from swarm import api
 from swarm.manager.core.store import Store, StoreChange, StoreObject
+from swarm.model.limits import TASKS_PER_NODE_MAX
+from swarm.model.modes import is_job
 from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.model.stacks import STACK_LABEL
 from swarm.simulation.invariants.mirror import Mirror, split_transactions
@@ -26,10 +28,13 @@ class AccessInvariants:
         self._confined: set[tuple[str, int]] = set()
         # The mirror lacks the revisions that earlier transactions of the same entry have written.
         self._stack_by_revision: dict[tuple[str, int], str] = {}
+        # A node may be removed between a request's check and its commit.
+        self._most_nodes = 1
 
     def before_entry(
         self, changes: Sequence[StoreChange], effects: Iterable[tuple[str, int]]
     ) -> None:
+        self._most_nodes = max(self._most_nodes, len(self._mirror.nodes))
         request_by_version = {version: request_id for request_id, version in effects}
         for made in split_transactions(changes):
             team, name, *_ = *request_by_version.get(made[0].store_version, "").split("."), ""
@@ -53,6 +58,8 @@ class AccessInvariants:
             is_own = stack is None or any(fnmatchcase(stack, own) for own in user.stacks)
             if not is_own or user.role != api.USER_ROLE_DEPLOYER:
                 raise Violation("a user changes only own stacks", f"{name} changes {stack}")
+        if isinstance(row := change.new, api.ServiceRevision) and is_job(row.spec):
+            self._check_share(user, row.spec)
         if isinstance(row := change.new, api.ServiceRevision) and not user.host_access:
             self._confined.add((row.service_id, row.revision))
             task = row.spec.task
@@ -64,6 +71,16 @@ class AccessInvariants:
                 or not task.networks
             ):
                 raise Violation("a deployer gets no host access", f"{name} writes {row.id}")
+
+    def _check_share(self, user: api.UserSpec, job: api.ServiceSpec) -> None:
+        held, free = 0, TASKS_PER_NODE_MAX * self._most_nodes
+        for spec in (job, *map(self._mirror.spec_of, self._mirror.services.values())):
+            stack = spec.annotations.labels.get(STACK_LABEL, "")
+            free -= spec.replicated_job.total_completions
+            if any(fnmatchcase(stack, own) for own in user.stacks):
+                held += spec.replicated_job.total_completions
+        if held > free:
+            raise Violation("a deployer leaves as much as it takes", f"{held} taken, {free} left")
 
     def _stack_of(self, row: StoreObject | None, *, is_new: bool) -> str | None:
         """Return a row's stack, or None if another row of the transaction decides."""

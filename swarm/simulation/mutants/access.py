@@ -11,6 +11,7 @@ from swarm.manager.core import ownership, requests
 from swarm.manager.core.rights import transactions
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.store import Store, View
+from swarm.manager.core.store.claims import Claims
 from swarm.simulation.patching import Real, mutant
 
 
@@ -54,3 +55,9 @@ def retry_recorded_again(
 def confinement_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
     """Plant a bug that places a deployer's tasks on a node with the runtime `process`."""
     return dataclasses.replace(real(spec), is_confined=False)
+
+
+@mutant(Claims.find_holders)
+def pattern_without_share(real: Real, self: Claims, user: api.User) -> set[str]:
+    """Plant a bug that doesn't count the stacks which a user has through a pattern."""
+    return real(self, user) & set(user.spec.stacks)

@@ -7,7 +7,9 @@ from collections.abc import Callable
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import objects, resolve, service, stack, users
+from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.networks import NONE
+from swarm.model.settings import SCHEDULE
 from swarm.model.stacks import STACK_LABEL
 from swarm.simulation.invariants.access import STACKS, TEAM
 from swarm.simulation.workloads import specs
@@ -49,6 +51,9 @@ class Team:
             user = yield from self._create_user(role, stacks, host_access=host_access)
             while user is not None and loop.now < until and rng.random() < 0.9:
                 yield from self._write(rng.choice((user, user, _ADMIN)), *self._draw_request())
+                # The managers' API lets deployers' changes take turns, and it isn't simulated.
+                if rng.random() < 0.3 and loop.now > self._late_until:
+                    yield from self._hoard(user, rng.choice(STACKS), rng.choice((0.3, 0.45, 0.9)))
                 yield rng.expovariate(2.5)
             if user is not None:
                 yield from self._revoke(user)
@@ -90,6 +95,20 @@ class Team:
             spawn(loop, self._write(user, *self._draw_request()))
             yield self._rng.uniform(0.0, 0.002)
         yield Wait(revocation.done)
+
+    def _hoard(self, user: api.Caller, stack_name: str, part: float) -> control.Steps:
+        """Ask for a part of all replicas that the cluster can have, with a job that never runs."""
+
+        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+            spec = specs.new_spec(f"{stack_name}_hoard")
+            labels = {TEAM: "", STACK_LABEL: stack_name, SCHEDULE.label: "manual"}
+            spec.annotations.labels.update(labels)
+            spec.task.networks.add(network_id=NONE)
+            replicas = int(part * TASKS_PER_NODE_MAX * len(view.nodes()))
+            spec.replicated_job.total_completions = replicas
+            return service.create(view, spec, ids, TEAM)
+
+        yield from self._write(user, f"hoards in {stack_name}", build)
 
     def _draw_request(self, stack_name: str = "", verb: str = "") -> tuple[str, control.Build]:
         rng = self._rng
@@ -136,6 +155,7 @@ class Team:
 def _remove_all(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
     """Remove the team's services, because a cluster may have no node that can run them."""
     transaction = api.Transaction()
-    for row in filter(None, (view.service_by_name(f"{name}_web") for name in STACKS)):
+    names = (f"{stack_name}_{name}" for stack_name in STACKS for name in ("web", "hoard"))
+    for row in filter(None, map(view.service_by_name, names)):
         transaction.MergeFrom(objects.remove(view, api.Service, row.id, TEAM))
     return transaction

@@ -11,12 +11,13 @@ from swarm import api
 from swarm.manager.core.data_paths import data_path_port
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
+from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
+from swarm.model.limits import CHOSEN_PORTS
 from swarm.model.messages import copy_with
 from swarm.model.networks import agent_port, registry_port
 
-FIRST = 30_000
-LAST = 32_767
+FIRST, LAST = CHOSEN_PORTS[0], CHOSEN_PORTS[-1]
 _COUNT = LAST - FIRST + 1
 
 
@@ -112,5 +113,6 @@ def _free_ports(
         if not is_held and (protocol, number) not in taken:
             yield number
     raise PortUnavailable(
-        f"All ports from {FIRST} to {LAST} are in use. Choose a published port yourself."
+        f"All ports from {FIRST} to {LAST} are in use. Most go to "
+        f"{view.claims.name_largest(Resource.PORTS)}. Choose a published port yourself."
     )

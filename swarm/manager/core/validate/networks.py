@@ -13,6 +13,7 @@ from swarm.manager.core.allocator.subnets import (
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
+from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.kinds import by_route
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_labels, check_name
@@ -211,7 +212,8 @@ def _require_subnet(setting: str, text: str) -> IPv4Network:
 def _check_limit(view: View) -> None:
     if len(view.rows(api.Network)) >= NETWORKS_MAX:
         raise FailedPrecondition(
-            f"A cluster can have at most {NETWORKS_MAX} networks. Run `swarmctl network prune`."
+            f"A cluster can have at most {NETWORKS_MAX} networks. Most go to "
+            f"{view.claims.name_largest(Resource.NETWORKS)}. Run `swarmctl network prune`."
         )
 
 

@@ -12,6 +12,7 @@ from itertools import chain
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View, is_down
+from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.kinds import owner_name_of
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
@@ -52,7 +53,8 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
     objects.check_name_free(view, api.Volume, wanted.name)
     if len(view.rows(api.Volume)) >= VOLUME_DEFINITIONS_MAX:
         raise FailedPrecondition(
-            f"At most {VOLUME_DEFINITIONS_MAX} volumes can be created. Run `swarmctl volume "
+            f"At most {VOLUME_DEFINITIONS_MAX} volumes can be created. Most go to "
+            f"{view.claims.name_largest(Resource.VOLUMES)}. Run `swarmctl volume "
             "prune --all`."
         )
     row = api.Volume(id=ids.new(), name=wanted.name, driver=_LOCAL_DRIVER)

@@ -1,0 +1,171 @@
+"""Stacks get a fair share of what they share, and a name stays with its owner (decision 95)."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from swarm import api
+from swarm.gateways.certificates.domains import DOMAINS_MAX
+from swarm.manager.api.requests import ControlRequests
+from swarm.manager.core.errors import InvalidRequest, Refused
+from swarm.manager.core.rights import check_shares
+from swarm.manager.core.store import capacity
+from swarm.manager.core.validate import objects, secrets_configs, service
+from swarm.model.limits import CERTIFICATES_MAX
+from tests.support.stacks_with_users import StacksWithUsers, named, spec_of
+from tests.support.users import ROOT
+
+NOWHERE = "task {placement {constraints: 'node.hostname==nowhere'}}"
+
+
+def labels(pairs: dict[str, object]) -> str:
+    entries = (f"labels {{key: '{key}' value: '{value}'}}" for key, value in pairs.items())
+    return f"annotations {{{' '.join(entries)}}}"
+
+
+def up_to(replicas: int) -> str:
+    return labels({"swarm.autoscale.cpu": 1, "swarm.autoscale.max": replicas})
+
+
+@pytest.fixture
+def cluster() -> StacksWithUsers:
+    return StacksWithUsers()
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("replicated {replicas: 1000}", "1000 replicas. Its share is 999,"),
+        ("replicated_job {total_completions: 1000}", "1000 replicas"),
+        (up_to(1000), "1000 replicas"),
+        ("task {resources {reservations {nano_cpus: 2500000000}}}", "2.5 reserved CPUs"),
+        (f"task {{resources {{reservations {{memory_bytes: {5 << 30}}}}}}}", "5120 MiB"),
+        (up_to(126) + "task {networks {network_id: 'proxy'}}", "addresses on the network proxy"),
+        ("".join(f"endpoint {{ports {{target_port: {n + 1}}}}}" for n in range(1385)), "ports"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_deployer_gets_half_of_what_is_left(cluster, text: str, words: str) -> None:
+    remove(cluster, "shop_web")
+    with pytest.raises(Refused, match=words):
+        cluster.deploy(cluster.deployer, "shop", spec_of("shop_big", text))
+
+
+@pytest.mark.parametrize(
+    ("limit", "words"),
+    [("NETWORKS_MAX", "2 networks"), ("SPECS_BYTES_MAX", "settings"), ("STORE_BYTES_MAX", "store")],
+)
+def test_stack_above_its_share_deploys_again(cluster, monkeypatch, limit: str, words: str) -> None:
+    monkeypatch.setattr(capacity, "SPECS_BYTES_PER_NODE_MAX", 0)
+    monkeypatch.setattr(capacity, "STORE_BYTES_PER_NODE_MAX", 0)
+    monkeypatch.setattr(capacity, limit, cluster.store.size + 5000 if words == "store" else 5)
+    with pytest.raises(Refused, match=words):
+        cluster.deploy(cluster.deployer, "pr-1", spec_of("pr-1_web"))
+    newer = spec_of("shop_web", "task {container {image: 'nginx:newer'}}")
+    cluster.deploy(cluster.deployer, "shop", newer)
+
+
+def test_certificates_have_a_share(cluster) -> None:
+    assert CERTIFICATES_MAX == DOMAINS_MAX
+    lease = api.ConfigSpec(annotations=named("lease", **{"swarm.certificate": ""}), data=b"x")
+    cluster.write(ROOT, lambda: secrets_configs.create(cluster.store, lease, cluster.ids, ""))
+    rule = "||".join(f"Host(`s{n}.shop.test`)" for n in range(151))
+    text = labels({"traefik.http.routers.shop.rule": rule, "traefik.http.routers.shop.tls": "true"})
+    made = service.create(cluster.store, spec_of("shop_sites", text), cluster.ids, "")
+    with pytest.raises(Refused, match="151 certificates"):
+        check_shares(cluster.store, cluster.user_of(cluster.deployer), made)
+
+
+def test_all_stacks_of_a_deployer_have_one_share(cluster) -> None:
+    cluster.deploy(cluster.deployer, "pr-1", spec_of("pr-1_web", up_to(998)))
+    with pytest.raises(Refused, match="1000 replicas"):
+        cluster.deploy(cluster.deployer, "pr-2", spec_of("pr-2_web"))
+    other = cluster.add_user("blog", stacks=["blog"])
+    cluster.deploy(other, "blog", spec_of("blog_web", up_to(500)))
+    cluster.deploy(ROOT, "wiki", spec_of("wiki_web", up_to(500)))
+    with pytest.raises(InvalidRequest, match="Most go to stack pr-1"):
+        cluster.deploy(ROOT, "more", spec_of("more_web"))
+
+
+def test_global_service_counts_for_each_node(cluster) -> None:
+    cluster.add_node("n2")
+    text = "global_service {} task {resources {reservations {nano_cpus: 3000000000}}}"
+    with pytest.raises(Refused, match="6 reserved CPUs"):
+        cluster.deploy(cluster.deployer, "shop", spec_of("shop_all", text))
+
+
+def test_large_stack_shrinks_but_does_not_roll_back(cluster) -> None:
+    cluster.deploy(ROOT, "shop", spec_of("shop_web", up_to(1900)))
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", up_to(1500)))
+    key = cluster.id_of("shop_web")
+    with pytest.raises(Refused, match="1900 replicas"):
+        cluster.write(cluster.deployer, lambda: service.rollback(cluster.store, key, 0, 0, ""))
+
+
+def test_unfinished_update_keeps_room_for_its_rollback(cluster) -> None:
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", up_to(900)))
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", NOWHERE))
+    with pytest.raises(Refused, match="1800 replicas"):
+        cluster.deploy(cluster.deployer, "pr-1", spec_of("pr-1_web", up_to(900)))
+
+
+def test_old_tasks_of_a_stalled_update_keep_their_claim(cluster) -> None:
+    slow = f"replicated {{replicas: 4}} update {{parallelism: 1 delay_ns: {10**15}}}"
+    reserving = "task {resources {reservations {nano_cpus: 500000000}}}"
+    for text in (reserving, "task {force_update: 1}", "task {force_update: 2}"):
+        cluster.deploy(cluster.deployer, "shop", spec_of("shop_db", slow + text))
+    with pytest.raises(Refused, match=r"2\.5 reserved CPUs"):
+        cluster.deploy(cluster.deployer, "pr-1", spec_of("pr-1_web", reserving))
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+async def test_concurrent_requests_get_one_share(cluster, hangs_up: bool) -> None:
+    proposed, committed = asyncio.Event(), asyncio.Event()
+
+    async def propose(transaction: api.Transaction) -> api.Result:
+        proposed.set()
+        await committed.wait()
+        return cluster.apply([transaction]).results[0]
+
+    calls = ControlRequests(SimpleNamespace(store=cluster.store, propose=propose), None)
+
+    async def create(name: str) -> None:
+        made = service.create(cluster.store, spec_of(name, up_to(900)), cluster.ids, "")
+        await calls.commit(cluster.deployer, "", lambda: made)
+
+    first, second = (asyncio.create_task(create(name)) for name in ("shop_a", "shop_b"))
+    await proposed.wait()
+    if hangs_up:
+        first.cancel()
+    committed.set()
+    with pytest.raises(Refused):
+        await second
+
+
+def remove(cluster: StacksWithUsers, name: str) -> None:
+    cluster.write(ROOT, lambda: objects.remove(cluster.store, api.Service, cluster.id_of(name), ""))
+
+
+def join(cluster: StacksWithUsers, name: str, alias: str, text: str = "") -> list[str]:
+    """Deploy a service on the shared network, and return its late names."""
+    text += f"task {{networks {{network_id: 'proxy' aliases: '{alias}'}}}}"
+    cluster.deploy(ROOT, name.partition("_")[0], spec_of(name, text))
+    return [key.partition("/")[2] for key in cluster.store.service_by_name(name).late_names]
+
+
+def test_name_stays_with_the_stack_that_had_it_first(cluster) -> None:
+    assert join(cluster, "bank_web", "web", "replicated {replicas: 0}") == []
+    assert join(cluster, "shop_web", "WEB") == ["web"]
+    assert join(cluster, "blog_app", "app", "task {container {hostname: 'web'}}") == ["web"]
+    assert join(cluster, "bank_next", "web") == []
+    remove(cluster, "bank_web")
+    remove(cluster, "bank_next")
+    assert join(cluster, "shop_web", "web", "replicated {replicas: 2}") == ["web"]
+    assert join(cluster, "bank_web", "web") == []
+
+
+def test_no_alias_or_spelling_takes_a_full_name(cluster) -> None:
+    assert join(cluster, "shop_bank_api", "bank_api") == ["bank_api"]
+    assert join(cluster, "bank_api", "api") == []
+    assert join(cluster, "Bank_api", "other") == ["bank_api"]
