@@ -67,6 +67,7 @@ UPDATED = ("an update respects its parallelism", CONVERGES)
 # The bugs that seeds rarely find are in bug_scripts.py.
 BUGS = {
     "only-new-row-checked": Bug("a user changes only own stacks", recipe="users"),
+    "domain-race-ignored": Bug("a domain belongs to one stack", recipe="users"),
     "user-without-precondition": Bug("a revoked user changes nothing", recipe="users"),
     "retry-recorded-again": Bug("each change has one audit record", recipe="users"),
     "confinement-ignored": Bug("a deployer's task runs only in a container", recipe="users"),

@@ -1327,8 +1327,8 @@ class ServiceRevision(_message.Message):
     SPEC_FIELD_NUMBER: _builtins.int
     WHO_FIELD_NUMBER: _builtins.int
     IMAGE_OF_SWARM_FIELD_NUMBER: _builtins.int
-    CLAIMS_FIELD_NUMBER: _builtins.int
-    CLAIMED_AT_VERSION_FIELD_NUMBER: _builtins.int
+    ADDED_PROXY_NAMES_FIELD_NUMBER: _builtins.int
+    CHECKED_AT_VERSION_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The table's key, in the form "<service id>.<revision>"."""
     service_id: _builtins.str
@@ -1337,15 +1337,15 @@ class ServiceRevision(_message.Message):
     """The author of the revision: "anna", "root for anna", "admin ci" or "reconciler"."""
     image_of_swarm: _builtins.bool
     """True if the spec is pinned to a cluster image, which may not exist in any registry."""
-    claimed_at_version: _builtins.int
+    checked_at_version: _builtins.int
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
-    def claims(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+    def added_proxy_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The domains and Traefik's names that this revision adds. The store rejects the revision if
-        another one has claimed any of them after the store had the version `claimed_at_version`.
+        another one has added any of them after the store had the version `checked_at_version`.
         """
 
     def __init__(
@@ -1358,12 +1358,12 @@ class ServiceRevision(_message.Message):
         spec: Global___ServiceSpec | None = ...,
         who: _builtins.str = ...,
         image_of_swarm: _builtins.bool = ...,
-        claims: _abc.Iterable[_builtins.str] | None = ...,
-        claimed_at_version: _builtins.int = ...,
+        added_proxy_names: _abc.Iterable[_builtins.str] | None = ...,
+        checked_at_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed_at_version", b"claimed_at_version", "claims", b"claims", "id", b"id", "image_of_swarm", b"image_of_swarm", "meta", b"meta", "revision", b"revision", "service_id", b"service_id", "spec", b"spec", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_proxy_names", b"added_proxy_names", "checked_at_version", b"checked_at_version", "id", b"id", "image_of_swarm", b"image_of_swarm", "meta", b"meta", "revision", b"revision", "service_id", b"service_id", "spec", b"spec", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -51,7 +51,7 @@ class ProxyRoutes:
                     if name is None or name in definition.hosts or name in definition.global_names:
                         yield Held(other.spec, definition)
 
-    def claim(self, row: api.ServiceRevision) -> None:
+    def admit_revision(self, row: api.ServiceRevision) -> None:
         """Raise FailedPrecondition if a new revision would disturb another stack's routes.
 
         The names that it adds are recorded in `row`. The store then rejects the row if a
@@ -64,8 +64,10 @@ class ProxyRoutes:
                     f"Can't deploy service {_name(row.spec)}, because {problem}"
                 )
         if added and is_enabled(DOMAIN_OWNERS, self.view.cluster()):
-            row.claims[:] = sorted({n for one in added for n in (*one.hosts, *one.global_names)})
-            row.claimed_at_version = self.view.store_version
+            row.added_proxy_names[:] = sorted(
+                {n for one in added for n in (*one.hosts, *one.global_names)}
+            )
+            row.checked_at_version = self.view.store_version
 
     def _find_conflicts(self, row: api.ServiceRevision, own: Definition) -> Iterator[str]:
         parts = own.name.split(".") if own.kind == UNKNOWN else ()

@@ -80,7 +80,7 @@ def check_transaction(store: Store, user: api.User, transaction: api.Transaction
     visible_data.check_transaction(store, transaction)
     routes = ProxyRoutes(store)
     for row in visible_data.new_revisions(transaction):
-        routes.claim(row)
+        routes.admit_revision(row)
 
 
 def earlier_success(store: Store, request_id: str) -> api.Result | None:

@@ -17,6 +17,7 @@ from swarm.simulation.violation import Violation
 # The ids of the team's requests are TEAM.USER.NUMBER, and its services have this label.
 TEAM = "team"
 STACKS = ("shop", "pr-1", "bank")
+DOMAIN_RULE = "Host(`team.example`)"
 
 
 class AccessInvariants:
@@ -96,7 +97,16 @@ class AccessInvariants:
             case _:
                 return "no stack"
 
+    def _check_domain(self) -> None:
+        specs = map(self._mirror.spec_of, self._mirror.services.values())
+        label_sets = (spec.annotations.labels for spec in specs)
+        stacks = {labels[STACK_LABEL] for labels in label_sets if DOMAIN_RULE in labels.values()}
+        if len(stacks) > 1:
+            raise Violation("a domain belongs to one stack", f"{sorted(stacks)} serve it")
+
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        if any(isinstance(change.new, api.ServiceRevision) for change in changes):
+            self._check_domain()
         for task in (change.new for change in changes if isinstance(change.new, api.Task)):
             nodes = self._mirror.nodes.get(task.node_id, ())
             is_bare = nodes and all(n.description.engine.runtime == PROCESS_RUNTIME for n in nodes)

@@ -8,6 +8,7 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core import ownership, requests
+from swarm.manager.core.proxy_routes import ProxyRoutes
 from swarm.manager.core.rights import transactions
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.store import Store, View
@@ -61,3 +62,10 @@ def confinement_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
 def pattern_without_share(real: Real, self: Claims, user: api.User) -> set[str]:
     """Plant a bug that doesn't count the stacks which a user has through a pattern."""
     return real(self, user) & set(user.spec.stacks)
+
+
+@mutant(ProxyRoutes.admit_revision)
+def domain_race_ignored(real: Real, self: ProxyRoutes, row: api.ServiceRevision) -> None:
+    """Plant a bug that checks a domain only against the changes that are committed."""
+    real(self, row)
+    del row.added_proxy_names[:]

@@ -11,7 +11,7 @@ from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.networks import NONE
 from swarm.model.settings import SCHEDULE
 from swarm.model.stacks import STACK_LABEL
-from swarm.simulation.invariants.access import STACKS, TEAM
+from swarm.simulation.invariants.access import DOMAIN_RULE, STACKS, TEAM
 from swarm.simulation.workloads import specs
 from swarm.simulation.world import control
 from swarm.simulation.world.cluster import Cluster
@@ -42,6 +42,10 @@ class Team:
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
+        # All stacks ask for the same domain at the same moment.
+        requests = [self._draw_request(name, "deploys", wants_domain=True) for name in STACKS]
+        for one in [spawn(loop, self._write(_ADMIN, *request)) for request in requests]:
+            yield Wait(one.done)
         for stack_name in STACKS:
             yield from self._write(_ADMIN, *self._draw_request(stack_name, "deploys"))
         while loop.now < until:
@@ -68,6 +72,7 @@ class Team:
         """Return the caller of a new user, or None if the cluster doesn't answer."""
         name = f"u{self._requests}"
         spec = api.UserSpec(role=role, stacks=stacks, host_access=host_access)
+        spec.domains.extend(["*"] if role == api.USER_ROLE_DEPLOYER else [])
         spec.annotations.name = name
 
         def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
@@ -110,7 +115,9 @@ class Team:
 
         yield from self._write(user, f"hoards in {stack_name}", build)
 
-    def _draw_request(self, stack_name: str = "", verb: str = "") -> tuple[str, control.Build]:
+    def _draw_request(
+        self, stack_name: str = "", verb: str = "", *, wants_domain: bool = False
+    ) -> tuple[str, control.Build]:
         rng = self._rng
         stack_name = stack_name or rng.choice(STACKS)
         name = f"{stack_name}_web"
@@ -122,6 +129,8 @@ class Team:
         spec.task.networks.add(network_id=NONE)
         if rng.random() < 0.4:
             rng.choice(_WAYS_OUT)(spec)
+        if wants_domain or rng.random() < 0.2:
+            spec.annotations.labels[f"traefik.http.routers.{name}.rule"] = DOMAIN_RULE
         request = api.DeployStackRequest(name=stack_name, services=[spec])
 
         def key(view: View) -> str:

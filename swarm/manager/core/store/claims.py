@@ -4,7 +4,6 @@ A service claims the most that it can come to use without another request. So au
 schedules and automatic rollbacks need no check of their own.
 """
 
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable
 from enum import StrEnum
@@ -20,11 +19,10 @@ from swarm.model.modes import is_per_node
 from swarm.model.networks import overlay_networks_of, parse_subnet
 from swarm.model.schedules import is_run_active
 from swarm.model.stacks import stack_of_annotations, stack_of_name
+from swarm.model.traefik.labels import read_labels
 from swarm.model.updates import in_progress
 
 SpecLookup = Callable[[str, int], api.ServiceSpec | None]
-_DOMAIN_LABEL = re.compile(r"traefik\.\w+\.routers\.[^.]+\.(rule|tls)", re.IGNORECASE)
-_DOTTED_NAME = re.compile(r"(?<![\w./-])[\w-]+\.[\w.-]+")
 
 
 class Resource(StrEnum):
@@ -142,12 +140,9 @@ def _measure_tasks(
 
 
 def _count_certificates(spec: api.ServiceSpec) -> int:
-    """Return an upper bound, which also holds for rules that no proxy can read."""
-    labels = spec.annotations.labels
-    keys = list(filter(_DOMAIN_LABEL.match, labels))
-    if not any(".tls" in key.lower() for key in keys):
-        return 0
-    return len({name for key in keys for name in _DOTTED_NAME.findall(labels[key].lower())})
+    definitions = read_labels(spec.annotations.labels, spec.annotations.name)
+    with_tls = (one for one in definitions if any(key.startswith("tls") for key in one.options))
+    return len({host for router in with_tls for host in router.hosts})
 
 
 def _round_size(spec: api.ServiceSpec | api.NetworkSpec) -> int:

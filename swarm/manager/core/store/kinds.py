@@ -194,8 +194,8 @@ def by_proxy_name(revision: api.ServiceRevision) -> list[Hashable]:
     return [*dict.fromkeys(names), (owner_of(revision.spec),), None] if definitions else []
 
 
-def by_claim(revision: api.ServiceRevision) -> Sequence[str]:
-    return revision.claims
+def by_added_proxy_name(revision: api.ServiceRevision) -> Sequence[str]:
+    return revision.added_proxy_names
 
 
 def by_stack(release: api.Release) -> tuple[str]:
@@ -322,7 +322,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_mounted_volume,
             by_dns_name,
             by_proxy_name,
-            by_claim,
+            by_added_proxy_name,
             by_stack_label,
         ],
     ),

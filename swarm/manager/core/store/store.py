@@ -13,7 +13,14 @@ from swarm.manager.core.store import objects
 from swarm.manager.core.store.address_index import network_conflict
 from swarm.manager.core.store.audit import AuditLog, StoredRecord
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
-from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, by_claim, by_number, noun_of
+from swarm.manager.core.store.kinds import (
+    KINDS,
+    TABLES,
+    StoreObject,
+    by_added_proxy_name,
+    by_number,
+    noun_of,
+)
 from swarm.manager.core.store.ports import find_port_conflict
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FORMAT, StoreImage, check_feature_level
@@ -210,14 +217,14 @@ class Store(Tables):
         if new.id in self._rows[table]:
             raise _Rejected(api.RESULT_EXISTS, f"{noun_of(table)} {new.id} already exists")
         if isinstance(new, api.ServiceRevision):
-            self._check_claims(new)
+            self._check_proxy_names(new)
         self._put_row(table, None, new, at_ns, done)
 
-    def _check_claims(self, row: api.ServiceRevision) -> None:
-        """Reject a revision if another transaction has claimed one of its names since its check."""
-        for name in row.claims:
-            for rival in self.find(api.ServiceRevision, by_claim, name):
-                if row.claimed_at_version < rival.meta.version <= self._version:
+    def _check_proxy_names(self, row: api.ServiceRevision) -> None:
+        """Reject a revision if another transaction has added one of its names since its check."""
+        for name in row.added_proxy_names:
+            for rival in self.find(api.ServiceRevision, by_added_proxy_name, name):
+                if row.checked_at_version < rival.meta.version <= self._version:
                     message = "Somebody else has just changed this route. Run the command again."
                     raise _Rejected(api.RESULT_VERSION, message)
 
