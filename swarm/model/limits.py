@@ -132,6 +132,8 @@ SPECS_BYTES_PER_NODE_MAX = 256 << 10
 SPEC_UNIT_BYTES = 4 << 10
 # This equals DOMAINS_MAX of the certificate service, whose image lacks this module.
 CERTIFICATES_MAX = 300
+# Traefik builds all routes again after each change. An ordinary site has about five entries.
+PROXY_ENTRIES_MAX = 10_000
 # The cluster chooses published ports from Docker's range.
 CHOSEN_PORTS = range(30_000, 32_768)
 # One call for the usage history asks at most this many nodes.

@@ -31,17 +31,19 @@ class ProxyRoutes:
     def __init__(self, view: View) -> None:
         self.view = view
         self._definitions_by_revision: dict[str, list[Definition]] = {}
+        self._kept_by_owner: dict[str, set[Definition]] = {}
 
-    def list_kept(self, row: api.ServiceRevision) -> list[Definition]:
+    def find_kept(self, row: api.ServiceRevision) -> set[Definition]:
         """Return what the stack of a new revision defines already."""
-        rows = self._find_current((owner_of(row.spec),))
-        return [definition for other in rows for definition in self._read(other)]
+        owner = owner_of(row.spec)
+        if owner not in self._kept_by_owner:
+            rows = self._find_current((owner,))
+            self._kept_by_owner[owner] = {one for other in rows for one in self._read(other)}
+        return self._kept_by_owner[owner]
 
     def list_added(self, row: api.ServiceRevision) -> list[Definition]:
         """Return the new and changed definitions of a new revision. Only those are checked."""
-        definitions = self._read(row)
-        kept = set(self.list_kept(row) if definitions else ())
-        return [definition for definition in definitions if definition not in kept]
+        return [one for one in self._read(row) if one not in self.find_kept(row)]
 
     def find_rivals(self, row: api.ServiceRevision, name: str | None) -> Iterator[Held]:
         """Yield other stacks' definitions with this host or global name. None yields all."""
@@ -70,16 +72,14 @@ class ProxyRoutes:
             row.checked_at_version = self.view.store_version
 
     def _find_conflicts(self, row: api.ServiceRevision, own: Definition) -> Iterator[str]:
-        parts = own.name.split(".") if own.kind == UNKNOWN else ()
-        if any(part.endswith("]") and "[" not in part for part in parts):
-            yield f"the {own} would stop Traefik from reading any labels. Correct its brackets."
+        yield from _find_crashes(own)
         for name in own.global_names:
             for rival in self.find_rivals(row, name):
                 # Traefik accepts equal middlewares. A deployer's copy would block the next change.
                 is_copy = own.kind.endswith("middlewares") and own == rival.definition
                 if not is_copy or row.spec.confined:
                     yield (
-                        f"{_name(rival.spec)} already defines the Traefik {rival.definition}. "
+                        f"{_name(rival.spec)} already has the Traefik {rival.definition}. "
                         f"Give your {own} another name, such as {_name(row.spec)}."
                     )
         has_wildcard = any(match.host.startswith(ANY_HOST) for match in own.matches)
@@ -94,11 +94,14 @@ class ProxyRoutes:
         self, row: api.ServiceRevision, own: Definition, rival: Held, host: str
     ) -> Iterator[str]:
         """Require an admin's consent, because one path such as /login can collect passwords."""
+        kept = [old for old in self.find_kept(row) if host in old.hosts]
+        if any(_is_same_route(own, old) for old in kept):
+            return
         users = self.view.find(api.User, by_granted_domain, host)
-        for spec in (row.spec, rival.spec):
+        # A stack that has the domain already isn't blocked by its neighbour's missing right.
+        for spec in (row.spec,) if kept else (row.spec, rival.spec):
             stack = owner_of(spec)
-            is_allowed = not spec.confined or any(owns_stack(user, stack) for user in users)
-            if not is_allowed and not any(_is_same_route(own, old) for old in self.list_kept(row)):
+            if spec.confined and not any(owns_stack(user, stack) for user in users):
                 yield (
                     f"{_name(rival.spec)} already has the domain {host}. Choose another domain. "
                     f"To share it, give it to the deployer of {stack} with "
@@ -117,6 +120,17 @@ class ProxyRoutes:
         return self._definitions_by_revision[row.id]
 
 
+def _find_crashes(own: Definition) -> Iterator[str]:
+    """Describe the mistakes after which Traefik 3.7.1 no longer reads any service's labels."""
+    problem = f"the {own} would stop Traefik from reading any labels."
+    parts = own.name.split(".") if own.kind == UNKNOWN else ()
+    if any(part.endswith("]") and "[" not in part for part in parts):
+        yield f"{problem} Correct its brackets."
+    has_users = own.list_option("basicauth.users") or own.list_option("basicauth.usersfile")
+    if not has_users and any(option.startswith("basicauth") for option in own.options):
+        yield f"{problem} Name a user in basicauth.users."
+
+
 def _find_overlaps(own: Definition, rival: Held, host: str | None) -> Iterator[str]:
     """Describe each path of `host`, or of all hosts, at which one router would hide the other."""
     other = rival.definition
@@ -128,11 +142,19 @@ def _find_overlaps(own: Definition, rival: Held, host: str | None) -> Iterator[s
         is_hidden = theirs.covers(mine) and other.priority >= own.priority
         if hides or is_hidden:
             place = theirs.host + theirs.prefix.rstrip(f"/{PATH_END}")
-            remedy = "Choose another domain or path, or remove it there first."
+            remedy = "Choose another domain, add a PathPrefix, or remove it there first."
             if mine.covers(theirs) != theirs.covers(mine):
                 side = "below" if hides else "above"
                 remedy = f"Give your {own} a priority {side} {other.priority}."
             yield f"{_name(rival.spec)} already serves {place[:300]}. {remedy}"
+        elif mine.host == ANY_HOST != theirs.host and not mine.is_partial:
+            # Forgotten brackets make such a rule: Host(`a.x`) && Path(`/a`) || Path(`/b`).
+            is_unasked = "priority" not in own.options and own.priority >= other.priority
+            if is_unasked and theirs.covers(mine._replace(host=theirs.host)):
+                yield (
+                    f"its {own} would take {mine.prefix[:100]} from {_name(rival.spec)}. Give each "
+                    "alternative of its rule a Host, or set its priority."
+                )
 
 
 def _is_same_route(new: Definition, old: Definition) -> bool:

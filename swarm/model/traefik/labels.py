@@ -14,6 +14,7 @@ from functools import cached_property
 
 from swarm import api
 from swarm.model.stacks import PROJECT_LABEL, project_of, stack_of_name
+from swarm.model.traefik.domains import to_traefik_name
 from swarm.model.traefik.rules import ANY_HOST, Match, find_hosts, normalize_host, parse_rule
 
 ROUTER, SERVICE, MIDDLEWARE = "http.routers", "http.services", "http.middlewares"
@@ -23,6 +24,7 @@ UNKNOWN = "label"
 TLS_ENTRY_POINTS = frozenset({"https", "websecure"})
 
 _PROXY_PREFIXES = ("traefik.", "caddy")
+_KIND_BY_REFERENCE = {"service": SERVICE, "errors.service": SERVICE, "middlewares": MIDDLEWARE}
 _FLAGS = re.ASCII | re.IGNORECASE
 _OPTION = re.compile(
     r"traefik\.((?:http|tcp|udp)\.(?:routers|services|middlewares))\.([^.\[\]]+)"
@@ -70,6 +72,15 @@ class Definition:
         return [f"{self.kind}.{name}@{self.provider}" for name in names]
 
     @cached_property
+    def references(self) -> list[Definition]:
+        """The services and middlewares that this one uses, without their options."""
+        return [
+            Definition(self.provider, kind, name.removesuffix(f"@{self.provider}").casefold())
+            for option, kind in _KIND_BY_REFERENCE.items()
+            for name in self.list_option(option)
+        ]
+
+    @cached_property
     def hosts(self) -> list[str]:
         """Each host that a router names. Traefik applies its TLS options to all of them."""
         lists = (self.list_option(key) for key in self.options if key.startswith("tls.domains"))
@@ -100,10 +111,17 @@ class Definition:
 def definitions_of(spec: api.ServiceSpec) -> list[Definition]:
     """Return what a service and its containers ask of a proxy."""
     name = spec.annotations.name
-    return [
+    definitions = [
         *read_labels(spec.annotations.labels, name),
         *read_labels(spec.task.container.labels, name, "docker"),
     ]
+    if definitions and spec.confined:
+        # A deployer of shop reserves the name shop-pay by using it. Otherwise it could wait for
+        # the stack shop-pay to define that name.
+        prefix = f"{name_prefix_of(spec)}-"
+        references = dict.fromkeys(used for one in definitions for used in one.references)
+        definitions += (r for r in references if r.name.startswith(prefix) and "@" not in r.name)
+    return definitions
 
 
 def read_labels(
@@ -118,7 +136,8 @@ def read_labels(
         elif not _OWN_SETTING.fullmatch(key):
             yield Definition(provider, UNKNOWN, key, (("", labels[key]),))
     switches = {labels[key].lower() for key in keys if key.lower() == "traefik.enable"}
-    if switches == {"false"} or not (switches or written):
+    is_enabled = switches - {"false", "f", "0"} if switches else written
+    if not is_enabled:
         return
     kinds = {kind for kind, _ in written}
     for protocol in sorted({kind.partition(".")[0] for kind in kinds} or {"http"}):
@@ -138,3 +157,7 @@ def owner_of(spec: api.ServiceSpec) -> str:
     """Return the stack that owns a service's routes. A service without a stack owns them itself."""
     name = spec.annotations.name
     return project_of(spec) or stack_of_name(name) or f"_{name}"
+
+
+def name_prefix_of(spec: api.ServiceSpec) -> str:
+    return to_traefik_name(owner_of(spec)).lower()

@@ -7,6 +7,7 @@ module reads only its plain form, without comments or escapes, so both agree on 
 from __future__ import annotations
 
 import re
+from collections import deque
 from typing import NamedTuple
 
 ANY_HOST = "*"
@@ -15,15 +16,15 @@ PATH_END = "?"
 
 _LENGTH_MAX = 16 << 10
 _DEPTH_MAX = 20
-# Each `&&` can multiply the number of matches.
-_MATCHES_MAX = 300
 _STRING = re.compile(r'`[^`\r]*`|"[^"\\\n]*"')
-_ARGUMENT = rf"\s*+(?:{_STRING.pattern})\s*+"
-_TOKEN = re.compile(rf"(\w++)\s*+\(({_ARGUMENT}(?:,{_ARGUMENT})*+)\)|&&|\|\||\w+|\S", re.ASCII)
+_ARGUMENT = rf"\s*(?:{_STRING.pattern})\s*"
+_TOKEN = re.compile(rf"(\w+)\s*\(({_ARGUMENT}(?:,{_ARGUMENT})*)\)|&&|\|\||\w+|\S", re.ASCII)
 _HOST_MATCHERS = ("host", "hostheader", "hostsni")
 _HOST_PATTERN_MATCHERS = ("hostregexp", "hostsniregexp")
-# Tutorials write "any host" as `.+` or `^.*$`, and for Traefik 2 as `{host:.+}`.
-_ANY_HOST_PATTERN = re.compile(r"\^?\.[*+]?\$?|\{\w+:\.[*+]\}")
+# Tutorials write "any name" as `.+` or `[a-z]+`, and for Traefik 2 as `{host:.+}`.
+_WILDCARD_PATTERN = re.compile(
+    r"\^?(?:\{\w+:)?(?:\.|\[[^]]+\])[*+]\}?(?P<parent>(?:(?:\\?\.|\[\.\])[\w-]+)*)\$?"
+)
 
 
 class Match(NamedTuple):
@@ -48,13 +49,11 @@ class Match(NamedTuple):
 
 
 def find_hosts(rule: str) -> list[str]:
-    """Return each host that a rule names, even if it is negated. A pattern counts as ANY_HOST."""
+    """Return each host that a rule names, even if it is negated. A pattern gives a wildcard."""
     hosts: list[str] = []
     for name, values in _split_tokens(rule[:_LENGTH_MAX]):
-        if name in _HOST_MATCHERS:
-            hosts += map(normalize_host, values)
-        elif name in _HOST_PATTERN_MATCHERS:
-            hosts.append(ANY_HOST)
+        if name in (*_HOST_MATCHERS, *_HOST_PATTERN_MATCHERS):
+            hosts += (_match_value(name, value).host for value in values)
     return hosts
 
 
@@ -69,9 +68,9 @@ def parse_rule(rule: str) -> list[Match]:
     """
     try:
         _require(len(rule) <= _LENGTH_MAX)
-        tokens = _split_tokens(f"({rule})")[::-1]
-        matches = _parse_operand(tokens, 0)
-        _require(not tokens)
+        parser = _Parser(f"({rule})")
+        matches = parser.parse_operand(0)
+        _require(not parser.tokens)
     except (ValueError, IndexError):
         return [Match(is_partial=True)]
     return matches
@@ -91,26 +90,33 @@ def _split_tokens(rule: str) -> list[_Token]:
     ]
 
 
-def _parse_operand(tokens: list[_Token], depth: int) -> list[Match]:
-    """Pop a matcher, a negation or an expression in brackets. The next token is the last one."""
-    _require(depth < _DEPTH_MAX)
-    name, values = tokens.pop()
-    if name == "!":
-        return [_negate(_parse_operand(tokens, depth + 1))]
-    if values:
-        return [_match_value(name, value) for value in values]
-    _require(name == "(")
-    finished: list[Match] = []
-    term = _parse_operand(tokens, depth + 1)
-    while (operator := tokens.pop().name) != ")":
-        operand = _parse_operand(tokens, depth + 1)
-        if operator == "||":
-            finished, term = finished + term, [Match()]
-        else:
-            _require(operator == "&&")
-        _require(len(finished) + len(term) * len(operand) <= _MATCHES_MAX)
-        term = [_intersect(left, right) for left in term for right in operand]
-    return finished + term
+class _Parser:
+    def __init__(self, text: str) -> None:
+        self.tokens = deque(_split_tokens(text))
+        # Each `&&` can multiply the matches. With this limit, the work grows only with the text.
+        self._steps_left = len(text) // 2
+
+    def parse_operand(self, depth: int) -> list[Match]:
+        """Consume a matcher, a negation or an expression in brackets."""
+        _require(depth < _DEPTH_MAX)
+        name, values = self.tokens.popleft()
+        if name == "!":
+            return [_negate(self.parse_operand(depth + 1))]
+        if values:
+            return list(dict.fromkeys(_match_value(name, value) for value in values))
+        _require(name == "(")
+        finished: list[Match] = []
+        term = self.parse_operand(depth + 1)
+        while (operator := self.tokens.popleft().name) != ")":
+            operand = self.parse_operand(depth + 1)
+            if operator == "||":
+                finished += term
+                term = operand
+            else:
+                self._steps_left -= len(term) * len(operand)
+                _require(operator == "&&" and self._steps_left >= 0)
+                term = [_intersect(left, right) for left in term for right in operand]
+        return finished + term
 
 
 def _match_value(matcher: str, value: str) -> Match:
@@ -118,8 +124,9 @@ def _match_value(matcher: str, value: str) -> Match:
         return Match(host=normalize_host(value))
     if matcher in ("path", "pathprefix"):
         return Match(prefix=value + PATH_END if matcher == "path" else value)
-    is_any = matcher in _HOST_PATTERN_MATCHERS and _ANY_HOST_PATTERN.fullmatch(value)
-    return Match(is_partial=not is_any)
+    if matcher in _HOST_PATTERN_MATCHERS and (found := _WILDCARD_PATTERN.fullmatch(value)):
+        return Match(host=".".join([ANY_HOST, *re.findall(r"[\w-]+", found["parent"].lower())]))
+    return Match(is_partial=True)
 
 
 def _negate(matches: list[Match]) -> Match:
@@ -129,11 +136,12 @@ def _negate(matches: list[Match]) -> Match:
 
 def _intersect(left: Match, right: Match) -> Match:
     """Return a match that includes every request which is in both."""
+    shorter, longer = sorted((left.prefix, right.prefix), key=len)
     return Match(
         right.host if left.host == ANY_HOST else left.host,
-        max(left.prefix, right.prefix, key=len),
+        longer,
         left.excluded + right.excluded,
-        left.is_partial or right.is_partial,
+        left.is_partial or right.is_partial or not longer.startswith(shorter),
     )
 
 

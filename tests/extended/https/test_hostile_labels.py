@@ -61,7 +61,7 @@ def test_site_keeps_all_requests_under_attack() -> None:
             until(lambda: "503" in lab.outside.shell(curl), WAIT_S, "Traefik has the labels")
 
             same_tutorial = site_labels("bank", "Host(`blog.example.com`)")
-            with pytest.raises(SwarmError, match="already defines the Traefik router bank"):
+            with pytest.raises(SwarmError, match="already has the Traefik router bank"):
                 relabel(lab.client, "blog_web", same_tutorial)
             # This also shows that no label has stopped Traefik from reading new ones.
             serve(site, "blog")

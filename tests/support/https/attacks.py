@@ -42,6 +42,9 @@ _RULES = (
     f"Method(`GET`) // && {SHOP}",
     f"Method(`GET`) /* && {SHOP} */",
     'HeaderRegexp(`a`, `|Host("shop.example.com")`)',
+    '!Query("a",`) && Host("shop.example.com") \r && Query("a",`)',
+    r"HostRegexp(`.+\.shop\.example\.com`)",
+    SHOP + " && PathRegexp(`.{0,999}`)",
     # With its own TLS options, this router would switch off the bank's.
     f"{SHOP} && !{BANK}",
     "(" * 5000 + SHOP + ")" * 5000,
@@ -71,6 +74,8 @@ traefik.http.router\N{LATIN SMALL LETTER LONG S}.shop.rule={BANK}
 {SERVICES}.shop-2.loadbalancer.server.url=http://traefik-certificates:8095
 {SERVICES}.shop.loadbalancer.healthcheck.path=//127.0.0.1:8080/
 {SERVICES}.shop.loadbalancer.healthcheck.interval=1ns
+{SERVICES}.shop.loadbalancer.server.port=1@bank_web:80
+{SERVICES}.shop.loadbalancer.server.scheme=http://bank_web/#
 {SERVICES}.shop.middlewares=shop
 {SERVICES}.shop.weighted.services[0].name=bank
 {SERVICES}.shop.mirroring.service=bank
@@ -81,6 +86,11 @@ traefik.http.router\N{LATIN SMALL LETTER LONG S}.shop.rule={BANK}
 {MIDDLEWARES}.shop.chain.middlewares=shop-2,shop-2
 {MIDDLEWARES}.shop.errors.service=bank
 {MIDDLEWARES}.shop.basicAuth.usersFile=/dev/zero
+{MIDDLEWARES}.shop.basicAuth.realm=nobody
+{MIDDLEWARES}.shop.basicAuth.users=,
+{MIDDLEWARES}.shop.stripPrefixRegex.regex=a{{1000}}
+{MIDDLEWARES}.shop.redirectRegex.replacement={"$1" * 10}
+{MIDDLEWARES}.shop.replacePathRegex.replacement=$1$1
 {MIDDLEWARES}.shop.digestAuth.usersFile=/run/secrets/certificates-key
 {MIDDLEWARES}.shop.forwardAuth.address=http://127.0.0.1:8080/metrics
 {MIDDLEWARES}.shop.rateLimit.redis.endpoints=bank_redis:6379
@@ -115,7 +125,7 @@ REFUSED = [
 
 _ALLOWED_MIDDLEWARES = """
 addPrefix.prefix=/a stripPrefix.prefixes=/a stripPrefixRegex.regex=( replacePath.path=%
-replacePathRegex.regex=( redirectRegex.regex=( redirectScheme.scheme=a compress=true
+redirectRegex.regex=( redirectScheme.scheme=a compress=true
 headers.customRequestHeaders.Host=bank.example.com ipAllowList.sourceRange=a contentType=true
 grpcWeb.allowOrigins=* encodedCharacters.allowEncodedSlash=true errors.service=shop
 inFlightReq.amount=-1 passTLSClientCert.pem=true rateLimit.average=-1 basicAuth.users=a

@@ -11,8 +11,15 @@ from swarm.manager.core.proxy_routes import ProxyRoutes
 from swarm.manager.core.rights.refusals import REMOVE_IT, Excess, ask_for
 from swarm.manager.core.store.kinds import by_granted_domain
 from swarm.model.stacks import owns_stack
-from swarm.model.traefik.domains import is_domain, to_traefik_name
-from swarm.model.traefik.labels import MIDDLEWARE, ROUTER, SERVICE, Definition, owner_of
+from swarm.model.traefik.domains import is_domain
+from swarm.model.traefik.labels import (
+    MIDDLEWARE,
+    ROUTER,
+    SERVICE,
+    Definition,
+    name_prefix_of,
+    owner_of,
+)
 from swarm.model.traefik.rules import ANY_HOST
 
 # Each pattern lists the allowed texts "option=value". The other options let Traefik read its own
@@ -24,22 +31,25 @@ _ALLOWED_BY_KIND = {
         | tls(\.certresolver | \.options | \.domains\[\d+\]\.(main|sans))?=.*
     """,
     SERVICE: r"""loadbalancer\.(
-        (server\.(port|scheme) | passhostheader | serverstransport | strategy)=.*
+        server\.(port=\d{1,5} | scheme=(https?|h2c))
+        | (passhostheader | serverstransport | strategy)=.*
         | (sticky | passivehealthcheck | responseforwarding)[.=].*
-        | healthcheck\.(scheme | mode | method | status | port | timeout | hostname | headers)[.=].*
-        | healthcheck\.(path=/(?!/).* | (unhealthy)?interval=[1-9]\d{,3}[smh])
+        | healthcheck\.(mode | method | status | port | timeout | hostname | headers)[.=].*
+        | healthcheck\.(path=/(?!/).* | scheme=(https?|h2c) | followredirects=false)
+        | healthcheck\.(unhealthy)?interval=(?!0)(\d{1,4}[smh]){1,3}
     )""",
     MIDDLEWARE: r"""
-        ( addprefix | stripprefix(regex)? | replacepath(regex)? | redirect(regex|scheme) | headers
+        ( addprefix | stripprefix(regex)? | replacepath | redirect(regex|scheme) | headers
         | ip(allow|white)list | compress | contenttype | grpcweb | encodedcharacters | errors
         | inflightreq | passtlsclientcert | ratelimit\.(average | period | burst | sourcecriterion)
-        | (basic|digest)auth\.(users | realm | removeheader | headerfield)
         | buffering\.max(request|response)bodybytes | retry\.initialinterval
         )[.=].*
+        | (basic|digest)auth\.(users | realm | removeheader | headerfield)=.*
         | retry\.attempts=(\d|10)
     """,
 }
-_KIND_BY_REFERENCE = {"service": SERVICE, "errors.service": SERVICE, "middlewares": MIDDLEWARE}
+# Repetitions, Unicode classes and many `$1` let a short regular expression use gigabytes.
+_COSTLY_PATTERN = re.compile(r".{300}|.*(\{\d|\\[pP])|([^$]*\$){10}", re.DOTALL)
 # Only admins can define these names, and every stack may use them.
 _SHARED_BY_KIND = {
     SERVICE: r"noop@internal",
@@ -75,11 +85,11 @@ class _Check:
     def __init__(self, routes: ProxyRoutes, user: api.User, row: api.ServiceRevision) -> None:
         self._routes, self._user, self._row = routes, user, row
         self._stack = owner_of(row.spec)
-        self._prefix = to_traefik_name(self._stack).lower()
-        kept = routes.list_kept(row)
+        self._prefix = name_prefix_of(row.spec)
+        kept = routes.find_kept(row)
         self._kept_hosts = {match.host for one in kept for match in one.matches}
         self._kept_names = {(one.kind, one.name) for one in kept}
-        self._kept_references = {pair for one in kept for pair in _list_references(one)}
+        self._kept_references = {used for one in kept for used in one.references}
 
     def check_definition(self, definition: Definition) -> Iterator[Excess]:
         kind, name = definition.kind, definition.name
@@ -92,6 +102,14 @@ class _Check:
             flags = re.VERBOSE | re.DOTALL | re.ASCII
             if not re.fullmatch(_ALLOWED_BY_KIND[kind], f"{option}={value}", flags):
                 yield Excess(f"give the Traefik {definition} this {option[:100]}", REMOVE_IT)
+            has_pattern = "regex" in (value.lower() if option == "rule" else option)
+            if has_pattern and _COSTLY_PATTERN.match(value):
+                yield Excess(
+                    f"give the Traefik {definition} such a costly regular expression",
+                    r"Use fewer than 300 characters and 10 $, and neither {N} nor \p.",
+                )
+        if kind == ROUTER and not definition.written:
+            yield Excess("enable Traefik without a router", "Add one for your domain.")
         if any(match.host == ANY_HOST for match in definition.matches):
             yield Excess(
                 f"set the Traefik {definition} without a plain rule for a domain",
@@ -100,15 +118,14 @@ class _Check:
         for host in definition.hosts:
             yield from self._check_domain(host)
         if not self._is_own_name(kind, name):
-            remedy = f"Give it a name that begins with {self._prefix}-."
+            remedy = f"Give it a name such as {self._prefix} or {self._prefix}_NAME."
             yield Excess(f"define the Traefik {definition}", remedy)
-        for reference in _list_references(definition):
-            if reference not in self._kept_references:
-                yield from self._check_reference(definition.provider, *reference)
+        for used in definition.references:
+            yield from self._check_reference(used)
 
     def _check_domain(self, host: str) -> Iterator[Excess]:
         action = f"use the domain {host[:260]}"
-        if host in self._kept_hosts and host != ANY_HOST:
+        if host in self._kept_hosts and not host.startswith(ANY_HOST):
             return
         if not is_domain(host):
             yield Excess(action, "Use a full domain name without wildcards or patterns.")
@@ -121,7 +138,9 @@ class _Check:
         parts = domain.split(".")
         wildcards = (".".join([ANY_HOST, *parts[start:]]) for start in range(1, len(parts) + 1))
         for pattern in (domain, *wildcards):
-            if pattern != domain and any(self._routes.find_rivals(self._row, pattern)):
+            # A router for any host is a fallback, and owns no domain.
+            rivals = self._routes.find_rivals(self._row, pattern)
+            if pattern not in (domain, ANY_HOST) and any(rivals):
                 return False
             if pattern in self._user.spec.domains:
                 return True
@@ -130,14 +149,12 @@ class _Check:
                 return False
         return False
 
-    def _check_reference(self, provider: str, kind: str, reference: str) -> Iterator[Excess]:
+    def _check_reference(self, used: Definition) -> Iterator[Excess]:
         """Refuse other stacks' definitions, which may add a password or rely on a login."""
-        if re.fullmatch(_SHARED_BY_KIND[kind], reference):
+        if used in self._kept_references or re.fullmatch(_SHARED_BY_KIND[used.kind], used.name):
             return
-        used = Definition(provider, kind, reference.removesuffix(f"@{provider}").casefold())
-        rivals = self._routes.find_rivals(self._row, used.global_names[0])
-        if not self._is_own_name(kind, used.name) or any(rivals):
-            remedy = f"Define your own, with a name that begins with {self._prefix}-."
+        if not self._is_own_name(used.kind, used.name):
+            remedy = "Define your own. An admin can share a middleware by naming it traefik-NAME."
             yield Excess(f"use the Traefik {used}", remedy)
 
     def _is_own_name(self, kind: str, name: str) -> bool:
@@ -145,9 +162,3 @@ class _Check:
         is_own = re.fullmatch(rf"{re.escape(self._prefix)}(_[a-z0-9_-]*|-[a-z0-9-]*)?", name)
         is_shared = re.fullmatch(_SHARED_BY_KIND[MIDDLEWARE], name)
         return bool(is_own and not is_shared) or (kind, name) in self._kept_names
-
-
-def _list_references(definition: Definition) -> Iterator[tuple[str, str]]:
-    """Yield the kind and the name of each other definition that this one uses."""
-    for option, kind in _KIND_BY_REFERENCE.items():
-        yield from ((kind, name) for name in definition.list_option(option))

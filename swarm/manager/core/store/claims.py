@@ -15,11 +15,11 @@ from swarm.manager.core.store.kinds import StoreObject
 from swarm.manager.core.store.prefixes import SortedIds
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model.limits import CHOSEN_PORTS, ROW_OVERHEAD_BYTES, SPEC_UNIT_BYTES
-from swarm.model.modes import is_per_node
+from swarm.model.modes import is_job, is_per_node
 from swarm.model.networks import overlay_networks_of, parse_subnet
 from swarm.model.schedules import is_run_active
 from swarm.model.stacks import stack_of_annotations, stack_of_name
-from swarm.model.traefik.labels import read_labels
+from swarm.model.traefik.labels import definitions_of
 from swarm.model.updates import in_progress
 
 SpecLookup = Callable[[str, int], api.ServiceSpec | None]
@@ -34,6 +34,7 @@ class Resource(StrEnum):
     ADDRESSES = "addresses"
     PORTS = "automatically chosen ports"
     CERTIFICATES = "certificates"
+    ROUTES = "entries in the proxy"
     NETWORKS = "networks"
     SUBNETS = "addresses of the pool for subnets"
     VOLUMES = "created volumes"
@@ -99,9 +100,9 @@ def claim_of_service(service: api.Service, spec_of: SpecLookup, running: Iterabl
     amounts = Counter[Pool]()
     for revision in _list_possible_revisions(service):
         spec = spec_of(service.id, revision) or current
-        size, certificates = _round_size(spec), _count_certificates(spec)
+        size = _round_size(spec)
         amounts |= Counter({Pool(Resource.SPECS): size, Pool(Resource.STORE): size})
-        amounts |= Counter({Pool(Resource.CERTIFICATES): certificates})
+        amounts |= _measure_routes(spec)
         amounts |= _measure_tasks(service, spec, spec.task)
     # An update can stall forever, and the old tasks then keep their reservations and addresses.
     for revision in (service.stable_revision, *running):
@@ -128,7 +129,9 @@ def _measure_tasks(
     per_node = is_per_node(spec) and spec.confined
     tasks = 1 if is_per_node(spec) else tasks_of(spec)
     running = min(tasks, spec.replicated_job.max_concurrent or tasks)
-    reserved = task.resources.reservations
+    # An admin's job may have ended long ago, and must not use up the deployers' shares.
+    is_counted = spec.confined or not is_job(spec)
+    reserved = task.resources.reservations if is_counted else api.Resources()
     amounts = Counter[Pool]()
     amounts[Pool(Resource.REPLICAS, "", per_node)] = tasks
     amounts[Pool(Resource.CPU, "", per_node)] = running * reserved.nano_cpus
@@ -139,10 +142,14 @@ def _measure_tasks(
     return amounts
 
 
-def _count_certificates(spec: api.ServiceSpec) -> int:
-    definitions = read_labels(spec.annotations.labels, spec.annotations.name)
-    with_tls = (one for one in definitions if any(key.startswith("tls") for key in one.options))
-    return len({host for router in with_tls for host in router.hosts})
+def _measure_routes(spec: api.ServiceSpec) -> Counter[Pool]:
+    """Count the certificates, and each definition, reference, match and 100 characters."""
+    entries, certified = 0, set[str]()
+    for one in definitions_of(spec):
+        entries += 1 + len(one.references) + len(one.matches) + len(repr(one.written)) // 100
+        if any(option.startswith("tls") for option in one.options):
+            certified.update(one.hosts)
+    return Counter({Pool(Resource.ROUTES): entries, Pool(Resource.CERTIFICATES): len(certified)})
 
 
 def _round_size(spec: api.ServiceSpec | api.NetworkSpec) -> int:

@@ -5,6 +5,7 @@ Each record belongs to a network and is visible only to the tasks attached to th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -13,7 +14,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.model.containers import compose_container_name, resolves_to_itself
 from swarm.model.networks import ip_of, name_key, split_link
-from swarm.model.stacks import project_of, stack_of_name
+from swarm.model.stacks import project_of
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
 from swarm.worker.core.network.routes import Link, RouteChanges, RouteRows, TaskRoute
 from swarm.worker.core.network.subsets import TaskIndex
@@ -284,17 +285,16 @@ def _rank_stack(asker: Asker, record: _Record) -> tuple[int, tuple[bool, int]]:
     if service.stack == asker.stack:
         return 0, (False, 0)
     is_chosen = service.confined and record.kind != _Kind.FULL_NAME
-    # Managers can't tell which names the placeholders of a hostname will give.
-    is_unjudged = is_chosen and record.kind == _Kind.HOSTNAME and not service.first_hostname
-    return 1 + is_chosen, (record.is_late or is_unjudged, service.created_at_ns)
+    return 1 + is_chosen, (record.is_late, service.created_at_ns)
 
 
 def _is_late(key: _Key, record: _Record) -> bool:
     network_id, name = key
     service = record.service
     if record.kind == _Kind.HOSTNAME:
-        if not service.first_hostname:
-            return stack_of_name(name) not in ("", service.stack.lower())
+        # Managers haven't judged an older task's hostname, or one from other placeholders.
+        if re.sub(r"\d+", "1", name) != re.sub(r"\d+", "1", service.first_hostname):
+            return service.confined
         name = service.first_hostname
     return name_key(network_id, name.removeprefix("tasks.")) in service.late_names
 

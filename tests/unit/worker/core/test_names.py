@@ -190,3 +190,10 @@ def test_placeholders_in_a_hostname_take_no_name() -> None:
     bank = build_service("bank_q", "proxy", 20, ("mq", READY), confined=True, first_hostname="mq")
     assert resolve("mq", [shop, bank]) == ["10.0.1.21"]
     assert resolve("tasks.api", [shop]) == resolve("bank_api", [shop]) == []
+    assert resolve("mq", [shop]) == []
+
+
+def test_stalled_update_does_not_free_an_old_hostname() -> None:
+    shop = build_service("shop_q", "proxy", 10, ("mq", READY), confined=True, first_hostname="new")
+    assert resolve("mq", [shop]) == []
+    assert resolve("mq", [shop], "shop_web")

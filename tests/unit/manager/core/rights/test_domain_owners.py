@@ -51,7 +51,8 @@ def test_hostile_labels_are_refused(cluster: Sites, domain: str) -> None:
 def test_narrowest_claim_to_a_domain_wins(cluster: Sites) -> None:
     anybody, blog = cluster.add_deployer("shop", "*"), cluster.add_deployer("blog", "*.blog.test")
     cluster.add_deployer("wiki", "wiki.blog.test")
-    cluster.serve(ROOT, "mail", site_labels("mail", "Host(`*.mail.test`)"))
+    cluster.serve(ROOT, "mail", site_labels("mail", "HostRegexp(`^.+[.]mail[.]test$`)"))
+    cluster.serve(ROOT, "lost", site_labels("lost", "HostRegexp(`.+`)", priority="1"))
     for caller, stack, domain in (
         (anybody, "shop", "a.blog.test"),
         (anybody, "shop", "a.mail.test"),
@@ -81,7 +82,9 @@ def test_user_gets_only_valid_domains(cluster: Sites, domain: str) -> None:
         (site_labels("shop", API, priority="1"), "priority above 24"),
         (site_labels("shop", "HostRegexp(`.+`)", priority="0x20"), "priority below 24"),
         (site_labels("shop", "Host(`*.example.com`)", priority="24"), "priority below 24"),
-        (site_labels("bank", SHOP), "bank_web already defines the Traefik router bank"),
+        (site_labels("shop", r"HostRegexp(`^.+\.example\.com$`)"), "priority below 24"),
+        (site_labels("shop", f"{SHOP} && Path(`/a`) || PathPrefix(`/b`)"), "take /b from bank_web"),
+        (site_labels("bank", SHOP), "bank_web already has the Traefik router bank"),
         ({"traefik.tcp.routers.shop.rule": "HostSNI(`bank.example.com`)"}, "already serves"),
         ({f"{ROUTERS}.shop.tls.domains0].main": "a"}, "Correct its brackets"),
     ],
@@ -95,6 +98,7 @@ def test_admin_cannot_break_another_stacks_route(cluster: Sites, labels, words: 
     "labels",
     [
         site_labels("shop", API),
+        site_labels("shop", "Path(`/robots.txt`)", priority="99"),
         site_labels("shop", f"{BANK} && Path(`/`)"),
         site_labels("shop", BANK, entrypoints="intranet"),
         site_labels("shop", "HostRegexp(`.+`)"),
@@ -111,8 +115,9 @@ def test_routes_that_leave_each_other_room_are_accepted(cluster: Sites, labels) 
 def test_longer_rule_may_not_hide_another_stacks_path(cluster: Sites) -> None:
     cluster.serve(ROOT, "shop", site_labels("shop", API))
     cluster.serve(ROOT, "bank", site_labels("bank", f"{BANK} && !PathPrefix(`/api`)"))
-    with pytest.raises(FailedPrecondition, match=r"serves bank\.example\.com/api"):
-        cluster.serve(ROOT, "bank", site_labels("bank", f"{BANK} || Host(`www.bank.example.com`)"))
+    for more in ("|| Host(`www.bank.example.com`)", "&& !(PathPrefix(`/api`) && Path(`/x`))"):
+        with pytest.raises(FailedPrecondition, match=r"serves bank\.example\.com/api"):
+            cluster.serve(ROOT, "bank", site_labels("bank", f"{BANK} {more}"))
 
 
 def test_equal_middlewares_are_shared_until_one_changes(cluster: Sites) -> None:
@@ -124,8 +129,25 @@ def test_equal_middlewares_are_shared_until_one_changes(cluster: Sites) -> None:
     shop = cluster.add_deployer("shop", "*")
     with pytest.raises(FailedPrecondition, match="middleware shop-redirect"):
         cluster.serve(shop, "shop", site_labels("shop") | {key: "https"})
-    with pytest.raises(Refused, match="use the Traefik middleware shop-redirect"):
+    with pytest.raises(FailedPrecondition, match="middleware shop-redirect"):
         cluster.serve(shop, "shop", site_labels("shop", middlewares="shop-redirect"))
+
+
+def test_deployer_cannot_wait_for_another_stacks_name(cluster: Sites) -> None:
+    ambush = site_labels("shop", service="shop-pay")
+    cluster.serve(cluster.add_deployer("shop", "*"), "shop", ambush)
+    with pytest.raises(FailedPrecondition, match="shop_web already has the Traefik service"):
+        cluster.serve(ROOT, "shop-pay", site_labels("shop-pay"))
+
+
+def test_copies_of_accepted_labels_count_for_the_share(cluster: Sites) -> None:
+    shop, many = cluster.add_deployer("shop", "*"), " || ".join([SHOP] * 500)
+    specs = [web_spec("shop", site_labels("shop", many)) for _ in range(8)]
+    for number, spec in enumerate(specs):
+        spec.annotations.name += str(number)
+    cluster.deploy(shop, "shop", specs[0])
+    with pytest.raises(Refused, match="entries in the proxy"):
+        cluster.deploy(shop, "shop", *specs)
 
 
 def test_deployer_cannot_wait_at_a_path_of_a_future_site(cluster: Sites) -> None:
@@ -141,6 +163,7 @@ def test_deployer_without_domains_keeps_what_it_serves(cluster: Sites) -> None:
     old = site_labels("web", API, middlewares="sso") | {"caddy": "shop.test"}
     cluster.serve(ROOT, "shop", old)
     cluster.serve(cluster.deployer, "shop", old | {f"{ROUTERS}.web.tls": "true"})
+    cluster.serve(ROOT, "bank", site_labels("bank", f"{BANK} && PathPrefix(`/app`)"))
     with pytest.raises(FailedPrecondition, match="already has the domain"):
         cluster.serve(cluster.deployer, "shop", site_labels("web", f"{BANK} && Path(`/login`)"))
     with pytest.raises(Refused, match="label caddy"):
