@@ -24,7 +24,8 @@ services:
             network: traefik-public
             refreshSeconds: 5s
           http:
-            endpoint: http://traefik-certificates:8095/traefik
+            # The name includes its network, so no service on traefik-public can get the token.
+            endpoint: http://traefik-certificates.traefik-certificates:8095/traefik
             pollInterval: 3s
             headers:
               Authorization: Bearer $${token%% *}

@@ -21,6 +21,9 @@ scrape_configs:
   # network `monitoring`. The label `prometheus-port` gives the port.
   - job_name: tasks
     scrape_interval: 15s
+    # One task must not fill the memory of a Prometheus that all stacks share.
+    sample_limit: 50000
+    body_size_limit: 20MB
     dockerswarm_sd_configs: &labelled_tasks
       - host: unix:///var/run/docker.sock
         role: tasks
