@@ -25,11 +25,12 @@ _CADDYFILE = """{{
     tls internal
     acme_server
 }}
-{lets_encrypt} {{
+"""
+PEBBLE_AS_LETS_ENCRYPT = f"""{LETS_ENCRYPT} {{
     tls internal
     rewrite /directory /dir
     reverse_proxy https://127.0.0.1:14000 {{
-        header_up Host {lets_encrypt}
+        header_up Host {LETS_ENCRYPT}
         transport http {{
             tls_insecure_skip_verify
         }}
@@ -49,11 +50,9 @@ class Authority:
         """The root certificate, which signs the ordered certificates and the server's own."""
         return self.machine.path(f"{STATE}/caddy/pki/authorities/local/root.crt")
 
-    def start(self) -> None:
-        """Start the server, and wait until it answers."""
-        settings = _CADDYFILE.format(
-            folder=f"{STATE}/caddy", name=OUTSIDE_NAME, lets_encrypt=LETS_ENCRYPT
-        )
+    def start(self, sites: str = "") -> None:
+        """Start the server, and wait until it answers. `sites` is added to its Caddyfile."""
+        settings = _CADDYFILE.format(folder=f"{STATE}/caddy", name=OUTSIDE_NAME) + sites
         self.machine.path(f"{STATE}/Caddyfile").write_text(settings)
         command = f"env HOME={STATE} {find_program('caddy')} run --config {STATE}/Caddyfile"
         self.machine.spawn("caddy", command)
@@ -64,7 +63,7 @@ class Authority:
         """Start Let's Encrypt's test authority at `PEBBLE_URL`, and return its root certificate.
 
         Caddy can't issue certificates for less than five minutes. Pebble's own HTTPS uses Caddy's
-        certificate, so call `start` first. Caddy also forwards requests for `LETS_ENCRYPT` to it.
+        certificate, so call `start` first.
         """
         files = f"{STATE}/caddy/certificates/local/{OUTSIDE_NAME}/{OUTSIDE_NAME}"
         settings = {

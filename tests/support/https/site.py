@@ -11,7 +11,12 @@ from typing import Any
 
 from swarm import api
 from tests.support.https.images import load_images
-from tests.support.https.programs import DIRECTORY_URL, LETS_ENCRYPT, Authority
+from tests.support.https.programs import (
+    DIRECTORY_URL,
+    LETS_ENCRYPT,
+    PEBBLE_AS_LETS_ENCRYPT,
+    Authority,
+)
 from tests.support.https.visitor import Visitor
 from tests.support.networks.lab import IMAGE, Lab, Node, start_lab, start_name_server
 from tests.support.networks.traffic import Target
@@ -107,7 +112,7 @@ def replace_internet(outside: Node, nodes: Sequence[Node], visitor: Node) -> str
     for machine in (outside, visitor):
         _add_hosts(machine, DOMAIN, nodes)
     authority = Authority(outside)
-    authority.start()
+    authority.start(PEBBLE_AS_LETS_ENCRYPT)
     visitor.path("/etc/ssl/certs/ca-certificates.crt").write_text(authority.start_pebble())
     return authority.root.read_text()
 
