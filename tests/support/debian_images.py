@@ -104,6 +104,7 @@ def write_image(
     files: Iterable[Path],
     scripts: Mapping[str, str],
     config: dict[str, Any],
+    writable: Iterable[str] = (),
 ) -> None:
     """Write an image with a shell, the scripts, and these files with the libraries they need."""
     files = [path for path in files if path.is_file()]
@@ -123,7 +124,7 @@ def write_image(
     applets = [name for name in _APPLETS if f"usr/bin/{name}" not in content_by_name]
     entries = [
         *map(Entry, sorted({*parents, *_FOLDERS} - {"tmp"})),
-        Entry("tmp", mode=0o1777),
+        *(Entry(folder, mode=0o1777) for folder in ("tmp", *writable)),
         *(Entry(folder, link=f"usr/{folder}") for folder in ("bin", "lib", "lib64")),
         *(Entry(f"usr/bin/{name}", link="busybox") for name in applets),
         *(Entry(name, data) for name, data in sorted(content_by_name.items())),

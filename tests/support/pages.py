@@ -26,8 +26,10 @@ from tests.support.paths import EXAMPLES, ROOT
 
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
-# This page needs a certificate authority, so e2e/test_https.py runs it.
+# This page needs a certificate authority, so e2e/test_https.py and extended/https run it.
 HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
+# This page needs images from Docker Hub, so extended/monitoring/test_page.py runs it.
+MONITOR_PAGE = DOCS / "how-to" / "monitor.md"
 # This page needs a Docker Swarm with data, so extended/docker/test_moving_over.py runs it.
 MOVING_PAGE = DOCS / "how-to" / "from-docker-swarm.md"
 # This limit only catches hangs. A block with several rolling updates is slow on a busy machine.

@@ -1,4 +1,4 @@
-"""Deploys deploy/monitoring/stack.yml without a registry, and asks its Prometheus.
+"""Deploys the add-on monitoring without a registry, and asks its Prometheus.
 
 The stack's images are replaced with images of the same names that run Debian's programs. Debian has
 no Grafana, so that container only sleeps.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,7 +18,8 @@ from urllib.parse import urlencode
 
 import yaml
 
-from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.support.debian_images import write_image
+from tests.support.needs import find_program
 from tests.support.networks.callers import Caller
 from tests.support.networks.lab import Lab
 from tests.support.paths import ROOT
@@ -38,7 +38,7 @@ _ENTRYPOINT_BY_SERVICE = {
         "/usr/bin/prometheus-node-exporter",
         "--collector.filesystem.fs-types-exclude=^$",
     ],
-    "grafana": ["/bin/busybox", "sleep", "inf"],
+    "grafana": ["/usr/bin/busybox", "sleep", "inf"],
 }
 
 
@@ -102,20 +102,22 @@ class Prometheus:
         return json.loads(http_get(self.manager, 9090, f"/api/v1/{path}"))["data"]
 
 
-def deploy_stack(lab: Lab, scratch: Path) -> None:
-    """Deploy the stack with shorter times in its alerts. All its other files stay unchanged."""
-    copy = shutil.copytree(FOLDER, scratch / "monitoring")
-    (copy / "alerts.yml").write_text(_shorten_times((FOLDER / "alerts.yml").read_text()))
-    services = yaml.safe_load((FOLDER / "stack.yml").read_text())["services"]
-    for name, service in services.items():
+def load_images(lab: Lab, scratch: Path) -> None:
+    for name, service in yaml.safe_load((FOLDER / "stack.yml").read_text())["services"].items():
         _load_image(lab, scratch, service["image"], _ENTRYPOINT_BY_SERVICE[name])
+
+
+def deploy_stack(lab: Lab, scratch: Path) -> None:
+    """Export the add-on, and deploy it with shorter times in its alerts."""
+    load_images(lab, scratch)
     alertmanager = ["/usr/bin/prometheus-alertmanager", "--storage.path=/tmp"]
     _load_image(lab, scratch, ALERTMANAGER_IMAGE, alertmanager)
-    programs = {name: {"volumes": ["/usr:/usr:ro"]} for name in services}
-    (copy / "programs.yml").write_text(json.dumps({"services": programs}))
+    lab.swarmctl(f"addon export monitoring {scratch}")
+    copy = scratch / "deploy/monitoring"
+    (copy / "alerts.yml").write_text(_shorten_times((copy / "alerts.yml").read_text()))
     (copy / "password").write_text(GRAFANA_PASSWORD)
     lab.swarmctl(f"secret create grafana-password {copy}/password")
-    lab.swarmctl(f"stack deploy -c {copy}/stack.yml -c {copy}/programs.yml monitoring")
+    lab.swarmctl(f"stack deploy -c {copy}/stack.yml monitoring")
 
 
 def _shorten_times(rules: str) -> str:
@@ -125,15 +127,8 @@ def _shorten_times(rules: str) -> str:
 
 
 def _load_image(lab: Lab, scratch: Path, reference: str, entrypoint: list[str]) -> None:
-    """Load an image that borrows /usr from the machine. Like the real ones, it isn't root."""
-    busybox = shutil.which("busybox")
-    assert busybox is not None, "install busybox-static"
-    entries = [
-        *(Entry(folder) for folder in ("bin", "dev", "etc", "proc", "sys", "usr")),
-        *(Entry(folder, mode=0o777) for folder in ("prometheus", "tmp")),
-        *(Entry(folder, link=f"usr/{folder}") for folder in ("lib", "lib64")),
-        Entry("bin/busybox", Path(busybox).read_bytes()),
-    ]
+    """Load an image with this machine's program. Like the real ones, it isn't root."""
+    program = find_program(Path(entrypoint[0]).name)
     config = {"Entrypoint": entrypoint, "User": "65534:65534"}
-    write_archive(scratch / "image.tar", reference, entries, config)
+    write_image(scratch / "image.tar", reference, [program], {}, config, writable=["prometheus"])
     lab.swarmctl(f"image load <{scratch}/image.tar")
