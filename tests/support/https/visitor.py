@@ -40,9 +40,12 @@ class Visitor(Caller):
         """Send one request to the test server. Raise OSError unless the status is 200."""
         assert not udp
         with self.connect_tls(host, port, timeout_s) as connection:
-            connection.sendall(f"GET / HTTP/1.1\r\nHost: {self.domain}\r\n\r\n".encode())
-            with http.client.HTTPResponse(connection) as response:
-                response.begin()
-                if response.status != 200:
-                    raise ConnectionError(f"status {response.status}")
-                return Answer(*response.read().decode().split())
+            return self.request_page(connection)
+
+    def request_page(self, connection: ssl.SSLSocket) -> Answer:
+        connection.sendall(f"GET / HTTP/1.1\r\nHost: {self.domain}\r\n\r\n".encode())
+        with http.client.HTTPResponse(connection) as response:
+            response.begin()
+            if response.status != 200:
+                raise ConnectionError(f"status {response.status}")
+            return Answer(*response.read().decode().split())

@@ -69,7 +69,8 @@ class Site:
     """Machines that are ready for logins from the one named laptop."""
 
     def __init__(self, machines: Machines) -> None:
-        self.nodes = dict(machines.all)
+        self.nodes = {name: one for name, one in machines.all.items() if one.system}
+        self.others = {name: one for name, one in machines.all.items() if not one.system}
         self.laptop = self.nodes.pop("laptop")
         self.laptop.shell(_ADD_ANNA)
         self.run("mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
@@ -158,13 +159,18 @@ class Site:
 
 
 @contextmanager
-def start_site(*names: str, system: str = "prepared", bare: Sequence[str] = ()) -> Generator[Site]:
-    """Start the laptop and these machines. make-systems describes the systems."""
+def start_site(
+    *names: str, system: str = "prepared", bare: Sequence[str] = (), others: Sequence[str] = ()
+) -> Generator[Site]:
+    """Start the laptop and these machines. make-systems describes the systems.
+
+    The machines in `others` have the real machine's programs, and no sshd.
+    """
     require("root", "debootstrap", "git", "rsync")
     cache = _provide_systems()
     systems = {name: cache / ("bare" if name in bare else system) for name in names}
     systems["laptop"] = cache / "laptop"
-    with closing(Machines(list(systems), [cache / "packages"], systems)) as machines:
+    with closing(Machines([*systems, *others], [cache / "packages"], systems)) as machines:
         site = Site(machines)
         site.install_swarmctl()
         try:

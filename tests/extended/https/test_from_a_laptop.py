@@ -1,0 +1,113 @@
+"""A laptop that has only the wheel follows the how-to, with Pebble as Let's Encrypt."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.https.images import load_images
+from tests.support.https.site import DOMAIN, replace_internet
+from tests.support.networks.lab import Node
+from tests.support.pages import HTTPS_PAGE, blocks_of
+from tests.support.ssh.site import Site, start_site
+
+pytestmark = [pytest.mark.timeout(1200), pytest.mark.xdist_group("laptop")]
+
+DEPLOY = "swarmctl stack deploy --detach=false -c stack.yaml"
+LIST_SERVICES = "swarmctl service ls --quiet"
+
+
+def write_stack(site: Site, domain: str, setting: str = "") -> None:
+    """Write stack.yaml, which has the domain in line 5."""
+    site.laptop.path("/home/anna/stack.yaml").write_text(f"""services:
+  db: {{image: swarm/demo}}
+  web:
+    image: swarm/demo
+    x-domains: ["{domain}:8000"]
+    {setting}
+""")
+
+
+def refuse_stack(site: Site, domain: str, setting: str = "") -> str:
+    """Deploy a stack that must fail without creating a service, and return the error."""
+    write_stack(site, domain, setting)
+    before = site.run(LIST_SERVICES)
+    error = site.run(f"{DEPLOY} wrong", exit_code=1)
+    assert site.run(LIST_SERVICES) == before
+    assert "stack.yaml:" in error
+    return error
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    """Run all commands of the page as they stand. Then leave the laptop only its token."""
+    init, enable, *others = (block.text for block in blocks_of(HTTPS_PAGE))
+    with start_site("n1", "n2", "n3", others=["outside"]) as site:
+
+        def load_image(archive: Path) -> None:
+            shutil.copy(archive, site.laptop.path("/tmp/image.tar"))
+            site.run("swarmctl image load </tmp/image.tar")
+
+        machines = (site.others["outside"], site.laptop, *site.nodes.values())
+        outside, laptop, *nodes = map(Node.on_machine, machines)
+        root = replace_internet(outside, nodes, visitor=laptop)
+        site.run(init)
+        load_images(load_image, root, is_bare=True)
+        assert "swarmctl addon enable https" in refuse_stack(site, DOMAIN)
+        screen = site.run(f"echo y | script -qec {shlex.quote(enable)} /dev/null")
+        assert "accept the terms of Let's Encrypt" in screen
+        assert "Successfully installed acme-" in screen
+        assert f"https://{DOMAIN} has a certificate, valid until" in site.run("".join(others))
+        site.run("""swarmctl user create ben --role admin >token
+            rm -r .ssh
+            swarmctl context create direct --token-stdin <token
+            swarmctl context use direct""")
+        yield site
+
+
+def test_three_commands_give_https_on_every_node(site: Site) -> None:
+    for node in site.nodes.values():
+        site.run(f"curl -fsS --connect-to ::{node.address}: https://{DOMAIN}/")
+
+
+def test_service_with_a_domain_reaches_its_database(site: Site) -> None:
+    write_stack(site, DOMAIN)
+    site.run(f"{DEPLOY} shop")
+    site.run("swarmctl exec shop_web.1 wget -qO- http://db:8000/")
+
+
+def test_second_enable_replaces_no_task(site: Site) -> None:
+    list_tasks = "swarmctl stack ps --quiet --filter desired-state=running traefik"
+    before, enable = site.run(list_tasks), "swarmctl addon enable https"
+    for output in (site.run(enable), site["n2"].shell(enable)):
+        assert output.count("Unchanged service") == 2
+    assert site.run(list_tasks) == before
+
+
+@pytest.mark.parametrize(
+    ("domain", "setting", "error"),
+    [
+        ("*.example.com", "", "ildcard"),
+        ("a.example.com/path", "", "path"),
+        ("10.77.0.1", "", "IP address"),
+        ("a`b.example.com", "", "stack.yaml:5"),
+        ("a.example.com", "network_mode: host", "host"),
+        ("a.example.com", "deploy: {endpoint_mode: dnsrr}", "dnsrr"),
+        (DOMAIN, "", "shop"),
+    ],
+)
+def test_wrong_domain_changes_nothing(site: Site, domain: str, setting: str, error: str) -> None:
+    assert error in refuse_stack(site, domain, setting).replace(domain, "")
+
+
+def test_domain_that_leads_elsewhere_fails_with_the_reason(site: Site) -> None:
+    site.others["outside"].shell(f"echo {site.laptop.address} typo.example.com >>/etc/hosts")
+    write_stack(site, "typo.example.com")
+    error = site.run(f"{DEPLOY} typo", exit_code=1)
+    assert "The authority says" in error
+    assert "connection refused" in error
+    assert site.run("swarmctl stack services typo").count("1/1") == 2
