@@ -80,6 +80,23 @@ def test_service_with_a_domain_reaches_its_database(site: Site) -> None:
     site.run("swarmctl exec shop_web.1 wget -qO- http://db:8000/")
 
 
+def test_each_port_has_a_router_that_takes_middlewares(site: Site) -> None:
+    for machine in (site.others["outside"], site.laptop):
+        machine.shell(f"echo {site['n1'].address} one.example.com two.example.com >>/etc/hosts")
+    site.laptop.path("/home/anna/stack.yaml").write_text("""services:
+  web:
+    image: swarm/demo
+    x-domains: [one.example.com:8000, two.example.com:9000]
+    deploy:
+      labels:
+        traefik.http.middlewares.Blog_mark.headers.customResponseHeaders.Mark: marked
+        traefik.http.routers.Blog_web-8000.middlewares: Blog_mark
+""")
+    site.run(f"{DEPLOY} Blog")
+    assert "marked" in site.run("curl -fsSi https://one.example.com/")
+    assert site.run("curl -sS https://two.example.com/") == "Bad Gateway"
+
+
 def test_second_enable_replaces_no_task(site: Site) -> None:
     list_tasks = "swarmctl stack ps --quiet --filter desired-state=running traefik"
     before, enable = site.run(list_tasks), "swarmctl addon enable https"

@@ -48,6 +48,9 @@ def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
     if is_bare:
         download = ["pip", "download", "-q", "--only-binary=:all:", "-r", _REQUIREMENTS]
         subprocess.run([sys.executable, "-m", *download, "-d", wheels], check=True)
+        # The image's tar format allows only short names, so each wheel keeps one platform tag.
+        for wheel in list(wheels.iterdir()):
+            wheel.rename(wheels / re.sub(r"\.manylinux\w+", "", wheel.name))
         files += [*wheels.iterdir(), *_list_wheel_libraries()]
     else:
         installed += re.findall(r"(?m)^([\w-]+)==", _REQUIREMENTS.read_text())
