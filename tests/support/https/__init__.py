@@ -1,1 +1,1 @@
-"""Tests of deploy/traefik.yml with the real Traefik, and with Caddy as the ACME authority."""
+"""Tests of the add-on https with the real Traefik, and with Caddy and Pebble as authorities."""
