@@ -15,6 +15,7 @@ from tests.support.needs import find_program
 from tests.support.networks.lab import Node
 from tests.support.pages import HTTPS_PAGE, blocks_of
 from tests.support.ssh.site import Site, start_site
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.timeout(1200), pytest.mark.xdist_group("laptop")]
 
@@ -39,7 +40,7 @@ def refuse_stack(site: Site, domain: str, setting: str = "") -> str:
     before = site.run(LIST_SERVICES)
     error = site.run(f"{DEPLOY} wrong", exit_code=1)
     assert site.run(LIST_SERVICES) == before
-    assert "stack.yaml:" in error
+    assert "stack.yaml:5: " in error
     return error
 
 
@@ -98,7 +99,8 @@ def test_each_port_has_a_router_that_takes_middlewares(site: Site) -> None:
 """)
     site.run(f"{DEPLOY} Blog")
     assert "marked" in site.run("curl -fsSi https://one.example.com/")
-    assert site.run("curl -sS https://two.example.com/") == "Bad Gateway"
+    # Nothing listens on port 9000.
+    until(lambda: site.run("curl -s --retry 0 https://two.example.com/ || true") == "Bad Gateway")
 
 
 def test_second_enable_replaces_no_task(site: Site) -> None:
@@ -112,13 +114,13 @@ def test_second_enable_replaces_no_task(site: Site) -> None:
 @pytest.mark.parametrize(
     ("domain", "setting", "error"),
     [
-        ("*.example.com", "", "ildcard"),
+        ("*.example.com", "", "Wildcards"),
         ("a.example.com/path", "", "path"),
         ("10.77.0.1", "", "IP address"),
-        ("a`b.example.com", "", "stack.yaml:5"),
+        ("a`b.example.com", "", "full domain name"),
         ("a.example.com", "network_mode: host", "host"),
         ("a.example.com", "deploy: {endpoint_mode: dnsrr}", "dnsrr"),
-        (DOMAIN, "", "shop"),
+        (DOMAIN, "", "shop_web already serves"),
     ],
 )
 def test_wrong_domain_changes_nothing(site: Site, domain: str, setting: str, error: str) -> None:

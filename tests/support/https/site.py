@@ -114,6 +114,9 @@ def replace_internet(outside: Node, nodes: Sequence[Node], visitor: Node) -> str
     authority = Authority(outside)
     authority.start(PEBBLE_AS_LETS_ENCRYPT)
     visitor.path("/etc/ssl/certs/ca-certificates.crt").write_text(authority.start_pebble())
+    # On a busy machine, Traefik can load a certificate after the deployment has ended.
+    for home in (visitor.path("/root"), *visitor.path("/home").glob("anna")):
+        (home / ".curlrc").write_text("retry 90\nretry-delay 1\nretry-all-errors\n")
     return authority.root.read_text()
 
 
