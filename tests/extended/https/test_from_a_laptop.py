@@ -130,7 +130,7 @@ def test_wrong_domain_changes_nothing(site: Site, domain: str, setting: str, err
 def test_domain_that_leads_elsewhere_fails_with_the_reason(site: Site) -> None:
     site.others["outside"].shell(f"echo {site.laptop.address} typo.example.com >>/etc/hosts")
     write_stack(site, "typo.example.com")
-    error = site.run(f"{DEPLOY} typo", exit_code=1)
+    error = site.run(f"{DEPLOY} --wait-timeout 60s typo", exit_code=1)
     assert "The authority says" in error
     assert "connection refused" in error
     assert site.run("swarmctl stack services typo").count("1/1") == 2
