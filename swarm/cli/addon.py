@@ -92,9 +92,9 @@ def enable(
     await_deployment(
         client, stack.name, stack.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
     )
-    chosen.check_after(client, stack, values)
+    remark = chosen.check_after(client, stack, values) or chosen.next_step
     if not quiet:
-        click.echo(f"The add-on {name} runs as the stack {stack.name}. {chosen.next_step}".strip())
+        click.echo(f"The add-on {name} runs as the stack {stack.name}. {remark}")
 
 
 @addon.command("export", help="Write an add-on's files, so that you can change them", epilog=_NAMES)

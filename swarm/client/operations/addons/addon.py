@@ -67,10 +67,10 @@ class Addon:
     # This returns what the user must agree to. They are asked again only if the text changes.
     describe_terms: Callable[[Values], str] = lambda _: ""
     # These checks raise SwarmError. --plan runs only the first. The second runs when the images are
-    # built, and also gets the deployed values. The third runs after the deployment.
+    # built, and also gets the deployed values. The third runs last, and can replace `next_step`.
     check_before: Callable[[Client, Values], None] = _check_nothing
     check_built: Callable[[Client, Stack, Values, Values], None] = _check_nothing
-    check_after: Callable[[Client, Stack, Values], None] = _check_nothing
+    check_after: Callable[[Client, Stack, Values], str | None] = _check_nothing
     next_step: str = ""
 
 

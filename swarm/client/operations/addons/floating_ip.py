@@ -51,9 +51,11 @@ def check_network(client: Client, stack: Stack, values: Values, kept: Values) ->
         raise SwarmError(problem)
 
 
-def check_address(client: Client, stack: Stack, values: Values) -> None:
-    if problem := judge_address(_probe(client, stack, _ELECTION_S), values["ADDRESS"]):
+def check_address(client: Client, stack: Stack, values: Values) -> str:
+    findings = _probe(client, stack, _ELECTION_S)
+    if problem := judge_address(findings, values["ADDRESS"]):
         raise SwarmError(f"{problem} `swarmctl stack rm {stack.name}` removes the add-on.")
+    return f"The address answers, and can move between the {name_all('node', sorted(findings))}."
 
 
 def judge_network(findings: Findings, values: Values, *, is_new: bool) -> str:

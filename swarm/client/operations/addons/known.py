@@ -75,7 +75,6 @@ FLOATING_IP = Addon(
     check_before=floating_ip.check_cluster,
     check_built=floating_ip.check_network,
     check_after=floating_ip.check_address,
-    next_step="The address answers, so point your domains to it.",
 )
 MONITORING = Addon(
     name="monitoring",

@@ -37,6 +37,7 @@ from swarm.manager.core.validate import (
 from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.validate.backup_targets import warn_of_idle_labels
 from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
+from swarm.manager.core.validate.proxy_warnings import warn_of_unserved_labels
 from swarm.manager.core.volumes import anonymous
 from swarm.model import defaults
 from swarm.model.autoscaling import most_replicas, policy_of
@@ -217,6 +218,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
         *warn_of_idle_labels(view, spec),
         *one_machine.warn_of_host_gateway(view, spec),
         *warn_of_worker_socket(view, spec),
+        *warn_of_unserved_labels(view, spec),
     ]
 
 

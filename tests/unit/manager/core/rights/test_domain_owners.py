@@ -5,10 +5,10 @@ import pytest
 from swarm import api
 from swarm.manager.core import requests
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
-from swarm.manager.core.validate import service
+from swarm.manager.core.validate import networks, service
 from tests.support.https import attacks
 from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SHOP, site_labels
-from tests.support.stacks_with_users import StacksWithUsers, spec_of
+from tests.support.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT
 
 API = f"{BANK} && PathPrefix(`/api`)"
@@ -204,3 +204,19 @@ def test_no_rollback_takes_back_a_domain(cluster: Sites) -> None:
     cluster.report(cluster.task_of("bank_web"), api.TASK_STATE_FAILED)
     cluster.run()
     assert "shop_web already serves" in cluster.store.service(key).update.message
+
+
+def test_labels_that_the_addon_ignores_get_a_warning(cluster: Sites) -> None:
+    tutorial = spec_of("shop_web")
+    tutorial.task.container.labels.update(
+        {"traefik.enable": "true", f"{ROUTERS}.a.entrypoints": "websecure"}
+    )
+    assert not service.find_warnings(cluster.store, tutorial)
+    for name in ("traefik-public", "traefik-certificates"):
+        spec = api.NetworkSpec(annotations=named(name))
+        cluster.request(networks.create(cluster.store, spec, cluster.ids, ""))
+    [warning] = service.find_warnings(cluster.store, tutorial)
+    for words in ("deploy.labels", "traefik-public", "server.port", "websecure to https"):
+        assert words in warning
+    served = web_spec("shop", site_labels("shop"), "task {networks {network_id: 'traefik-public'}}")
+    assert not service.find_warnings(cluster.store, served)
