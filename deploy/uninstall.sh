@@ -57,6 +57,16 @@ remove_tasks() {
     "$(dirname "$(readlink -f /usr/local/bin/swarmctl)")/python" -P -m swarm.local.tasks /var/lib/swarm
 }
 
+# The deployers' cgroup outlives their tasks. It stays if another swarmd still has tasks in it.
+remove_cgroup() {
+    slice=swarm_deployers.slice
+    for group in /sys/fs/cgroup/"$slice" /sys/fs/cgroup/*/"$slice"; do
+        [ ! -d "$group" ] || rmdir "$group" 2>/dev/null || return 0
+    done
+    rm -rf "/run/systemd/system.control/$slice.d"
+    systemctl stop "$slice" 2>/dev/null || true
+}
+
 if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     swarmctl() { /usr/local/bin/swarmctl "$@"; }
     leave || fail "This node can't leave its cluster (see above). Fix that, or use --force."
@@ -68,6 +78,7 @@ if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     fi
     stop_in_background
     remove_tasks || [ -n "$force" ] || fail "Some tasks could not be removed (see above). Try again, or use --force."
+    remove_cgroup
 fi
 
 rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" "$root/usr/local/bin/swarm-uninstall" \
