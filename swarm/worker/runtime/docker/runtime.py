@@ -50,7 +50,7 @@ from swarm.worker.runtime.docker.volume_helper import VolumeHelper
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
 from swarm.worker.runtime.mounts import container_mounts, volume_names, volume_targets
-from swarm.worker.runtime.oci.cgroup import DEPLOYERS_GROUP, default_pids_limit, limit_deployers
+from swarm.worker.runtime.oci import cgroup
 from swarm.worker.runtime.pauses import Freezer, PauseFailed, Pauses, between_pauses
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 
@@ -258,12 +258,15 @@ class DockerRuntime(port.Runtime):
         written = writable_sources(run.container.mounts, api.MOUNT_TYPE_VOLUME)
         config["Labels"][VOLUMES_LABEL] = " ".join(written)
         config["HostConfig"] |= limit_log(run.log_driver, self._default_log)
-        if pids_limit := run.choose_pids_limit(default_pids_limit()):
+        if pids_limit := run.choose_pids_limit(cgroup.default_pids_limit()):
             config["HostConfig"]["PidsLimit"] = pids_limit
         if run.is_confined:
             info = cast("dict[str, str]", await self._docker.system.info())  # pyright: ignore
-            parents = {"cgroupfs": DEPLOYERS_GROUP, "systemd": DEPLOYERS_GROUP.removeprefix("/")}
-            config["HostConfig"]["CgroupParent"] = parents.get(info.get("CgroupDriver", ""), "")
+            if info.get("CgroupDriver") == "systemd":
+                await asyncio.to_thread(cgroup.limit_deployers_slice)
+                config["HostConfig"]["CgroupParent"] = cgroup.DEPLOYERS_SLICE
+            elif info.get("CgroupDriver") == "cgroupfs":
+                config["HostConfig"]["CgroupParent"] = cgroup.DEPLOYERS_GROUP
         return config
 
     async def _provide_helper_image(self) -> str:
@@ -340,7 +343,7 @@ class DockerRuntime(port.Runtime):
                 raise port.RuntimeFailed(
                     describe_error(error), await self._exit_code(container)
                 ) from None
-        await asyncio.to_thread(limit_deployers)
+        await asyncio.to_thread(cgroup.limit_deployers)
         started = self._started[task_id] = state.parse_started(await self._inspect(container))
         if task_id in self._held:
             # The time counts from now, because a busy Docker can take longer than that to start.
