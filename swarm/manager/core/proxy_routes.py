@@ -66,9 +66,8 @@ class ProxyRoutes:
                     f"Can't deploy service {_name(row.spec)}, because {problem}"
                 )
         if added and is_enabled(DOMAIN_OWNERS, self.view.cluster()):
-            row.added_proxy_names[:] = sorted(
-                {n for one in added for n in (*one.hosts, *one.global_names)}
-            )
+            names = {name for one in added for name in (*one.hosts, *one.global_names)}
+            row.added_proxy_names[:] = sorted(names)
             row.checked_at_version = self.view.store_version
 
     def _find_conflicts(self, row: api.ServiceRevision, own: Definition) -> Iterator[str]:

@@ -116,11 +116,12 @@ def definitions_of(spec: api.ServiceSpec) -> list[Definition]:
         *read_labels(spec.task.container.labels, name, "docker"),
     ]
     if definitions and spec.confined:
-        # A deployer of shop reserves the name shop-pay by using it. Otherwise it could wait for
-        # the stack shop-pay to define that name.
-        prefix = f"{name_prefix_of(spec)}-"
-        references = dict.fromkeys(used for one in definitions for used in one.references)
-        definitions += (r for r in references if r.name.startswith(prefix) and "@" not in r.name)
+        # The stacks shop and shop-pay may both have the name shop-pay. So a deployer reserves such
+        # a name by using it, and never reaches the other stack's definition.
+        own_name = re.compile(rf"{re.escape(name_prefix_of(spec))}([-_][^@]*)?")
+        defined = {Definition(one.provider, one.kind, one.name) for one in definitions}
+        used = dict.fromkeys(other for one in definitions for other in one.references)
+        definitions += (one for one in used if one not in defined and own_name.fullmatch(one.name))
     return definitions
 
 

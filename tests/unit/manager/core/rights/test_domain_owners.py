@@ -140,6 +140,13 @@ def test_deployer_cannot_wait_for_another_stacks_name(cluster: Sites) -> None:
         cluster.serve(ROOT, "shop-pay", site_labels("shop-pay"))
 
 
+def test_deployer_cannot_use_a_name_that_only_looks_own(cluster: Sites) -> None:
+    cluster.serve(ROOT, "bank", site_labels("shop", BANK))
+    labels = site_labels("shop-2", service="shop")
+    with pytest.raises(FailedPrecondition, match="bank_web already has the Traefik service shop"):
+        cluster.serve(cluster.add_deployer("shop", "*"), "shop", labels)
+
+
 def test_copies_of_accepted_labels_count_for_the_share(cluster: Sites) -> None:
     shop, many = cluster.add_deployer("shop", "*"), " || ".join([SHOP] * 500)
     specs = [web_spec("shop", site_labels("shop", many)) for _ in range(8)]
