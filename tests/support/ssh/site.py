@@ -68,9 +68,9 @@ class Job:
 class Site:
     """Machines that are ready for logins from the one named laptop."""
 
-    def __init__(self, machines: Machines) -> None:
-        self.nodes = {name: one for name, one in machines.all.items() if one.system}
-        self.others = {name: one for name, one in machines.all.items() if not one.system}
+    def __init__(self, machines: Machines, others: Sequence[str] = ()) -> None:
+        self.nodes = dict(machines.all)
+        self.others = {name: self.nodes.pop(name) for name in others}
         self.laptop = self.nodes.pop("laptop")
         self.laptop.shell(_ADD_ANNA)
         self.run("mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
@@ -171,7 +171,7 @@ def start_site(
     systems = {name: cache / ("bare" if name in bare else system) for name in names}
     systems["laptop"] = cache / "laptop"
     with closing(Machines([*systems, *others], [cache / "packages"], systems)) as machines:
-        site = Site(machines)
+        site = Site(machines, others)
         site.install_swarmctl()
         try:
             yield site
