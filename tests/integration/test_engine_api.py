@@ -225,17 +225,12 @@ def test_a_command_need_not_read_all_that_is_typed(docker: Docker) -> None:
     find = ("ps", "--filter=name=^deaf", "--format={{.Names}}")
     [name] = until(lambda: docker.lines(*find), saying="its container")
     threads = Path(f"/proc/{docker.server.pid}/task")
-
-    def run_some() -> int:
-        for _ in range(5):
-            typed = "line\n" * 1_000_000
-            assert docker.do("exec", "-i", name, "head", "-n", "1", stdin=typed) == "line"
-            docker.do("exec", "--detach", name, "true")
-        return len(list(threads.iterdir()))
-
-    before = run_some()
-    run_some()
-    until(lambda: len(list(threads.iterdir())) <= before, saying="the end of all threads")
+    before, rounds = len(list(threads.iterdir())), 40
+    for _ in range(rounds):
+        assert docker.do("exec", "-i", name, "head", "-n", "1", stdin="line\n" * 10**6) == "line"
+        docker.do("exec", "--detach", name, "true")
+    # A leak keeps a thread for each round. The pools keep only as many as have run at one time.
+    until(lambda: len(list(threads.iterdir())) < before + rounds / 2, saying="the threads end")
     docker.do("service", "rm", "deaf")
 
 
