@@ -6,7 +6,7 @@ import ctypes
 import os
 import threading
 from collections.abc import Generator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from swarm.worker.network.kernel.programs import run_program
@@ -73,8 +73,9 @@ class Namespace:
         with self.entered():
             for name, value in values.items():
                 if _read_sysctl(name) not in (value, None):
-                    (SYSCTLS / name).write_text(str(value))
-                    changed.append(f"net.{name.replace('/', '.')}")
+                    with suppress(FileNotFoundError):  # A device can disappear at any time.
+                        (SYSCTLS / name).write_text(str(value))
+                        changed.append(f"net.{name.replace('/', '.')}")
         return changed
 
     def close(self) -> None:
