@@ -85,7 +85,10 @@ def test_removal_ends_writes_and_streams(lab: Lab, kills_leader: bool) -> None:
     lab.swarmctl(f"user rm {name}")
     until(lambda: not any(is_running(follower, pid) for pid in pids.values()))
     for kind in pids:
-        assert "Your token has been revoked" in follower.read_log(f"{name}-{kind}")
+        log = follower.read_log(f"{name}-{kind}")
+        # An agent picks its manager at random, and a shell ends with that manager.
+        is_cut = kills_leader and kind == "exec" and "the managers and the node was lost" in log
+        assert is_cut or "Your token has been revoked" in log
     assert_no_later_write(lab, name)
     lab.wait_for_nodes()
 
