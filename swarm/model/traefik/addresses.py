@@ -8,6 +8,7 @@ from datetime import datetime
 from itertools import islice
 
 from swarm import api
+from swarm.model.docker import certificate_configs
 from swarm.model.docker.json_values import Json
 from swarm.model.ports import uses_traefik
 from swarm.model.traefik.labels import ROUTER, TLS_ENTRY_POINTS, read_labels
@@ -18,10 +19,7 @@ _URLS_MAX = 20
 # These patterns allow only characters that are safe in a link.
 _HOST = re.compile(r"[-\w.]{1,253}", re.ASCII)
 _PATH = re.compile(r"/[-\w./~]{0,200}", re.ASCII)
-# The certificate service writes these (swarm/gateways/certificates/store.py). Only admins can
-# create other configs with this prefix.
-_CERTIFICATE_LABEL = "swarm.certificate"
-_CERTIFICATE_PREFIX = "certificates."
+# The certificate service writes this text (swarm/gateways/certificates/store.py).
 _STATUS = re.compile(r"(?:Valid until ([-\d]{10} [:\d]{8}) UTC\. ?)?(.*)", re.DOTALL)
 
 
@@ -43,8 +41,9 @@ def find_urls(labels: Mapping[str, str]) -> list[str]:
 
 def is_of_certificates(annotations: api.Annotations) -> bool:
     """Return True for a config that the certificate service keeps for itself."""
-    has_prefix = annotations.name.startswith(_CERTIFICATE_PREFIX)
-    return has_prefix and _CERTIFICATE_LABEL in annotations.labels
+    # Only admins can create other configs with this prefix.
+    has_prefix = annotations.name.startswith(certificate_configs.NAME_PREFIX)
+    return has_prefix and certificate_configs.LABEL in annotations.labels
 
 
 def describe_certificate(annotations: api.Annotations) -> Json | None:
@@ -56,5 +55,5 @@ def describe_certificate(annotations: api.Annotations) -> Json | None:
         until_s = datetime.fromisoformat(f"{found[1]}Z").timestamp()
     except ValueError:
         until_s = 0
-    domain = annotations.labels[_CERTIFICATE_LABEL]
+    domain = annotations.labels[certificate_configs.LABEL]
     return {"domain": domain, "validUntil": round(until_s * 1000), "remark": found[2]}

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from swarm import api
-from swarm.model.stacks import PROJECT_LABEL, project_of, stack_of_name
+from swarm.model.stacks import PROJECT_LABEL, stack_or_project_of
 from swarm.model.traefik.domains import to_traefik_name
 from swarm.model.traefik.rules import ANY_HOST, Match, find_hosts, normalize_host, parse_rule
 
@@ -156,8 +156,7 @@ def _default_name(labels: Mapping[str, str], service_name: str) -> str:
 
 def owner_of(spec: api.ServiceSpec) -> str:
     """Return the stack that owns a service's routes. A service without a stack owns them itself."""
-    name = spec.annotations.name
-    return project_of(spec) or stack_of_name(name) or f"_{name}"
+    return stack_or_project_of(spec) or f"_{spec.annotations.name}"
 
 
 def name_prefix_of(spec: api.ServiceSpec) -> str:

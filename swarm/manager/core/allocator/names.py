@@ -4,7 +4,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_dns_name
 from swarm.model.networks import dns_names_of, name_key
-from swarm.model.stacks import project_of, stack_of_name
+from swarm.model.stacks import stack_of_name, stack_or_project_of
 
 
 def find_late_names(view: View, current: api.Service, spec: api.ServiceSpec) -> list[str]:
@@ -23,18 +23,14 @@ def find_late_names(view: View, current: api.Service, spec: api.ServiceSpec) -> 
 
 
 def _is_taken(view: View, spec: api.ServiceSpec, network_id: str, name: str) -> bool:
-    stack, is_full_name = _stack_of(spec), name == spec.annotations.name.lower()
+    stack, is_full_name = stack_or_project_of(spec), name == spec.annotations.name.lower()
     if not is_full_name and stack_of_name(name) not in ("", stack.lower()):
         return True  # The alias bank_api looks like a full name in the stack bank.
     return any(
         (other := view.service(row.service_id)) is not None
         and other.revision == row.revision
-        and _stack_of(row.spec) != stack
+        and stack_or_project_of(row.spec) != stack
         and name_key(network_id, name) not in other.late_names
         and (not is_full_name or other.name.lower() == name)
         for row in view.find(api.ServiceRevision, by_dns_name, (network_id, name))
     )
-
-
-def _stack_of(spec: api.ServiceSpec) -> str:
-    return project_of(spec) or stack_of_name(spec.annotations.name)

@@ -1,4 +1,4 @@
-"""Warn of Traefik labels that were written for another set-up, and give a 404 with the add-on."""
+"""Warn of Traefik labels from other set-ups, which the add-on https doesn't serve."""
 
 from collections.abc import Iterator
 

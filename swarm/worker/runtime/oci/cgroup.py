@@ -15,7 +15,7 @@ _PIDS_SHARE = 0.15
 # this name, it has the same path if Docker lets systemd manage its cgroups.
 DEPLOYERS_SLICE = "swarm_deployers.slice"
 DEPLOYERS_GROUP = f"/{DEPLOYERS_SLICE}"
-# Together they get the processes of this many containers.
+# The deployers' common limit on processes is this multiple of one container's limit.
 _DEPLOYERS_PIDS_FACTOR = 3
 # They leave this much memory to swarmd and the system, or a quarter on a small machine.
 _KEPT_MEMORY_BYTES = 1 << 30
