@@ -113,7 +113,7 @@ def back_up_on_a(cluster, location: str = "s3:host/bucket", **placement) -> None
 
 def test_recent_backup_needs_a_restore_and_is_no_problem(cluster):
     back_up_on_a(cluster)
-    cluster.pass_time(9 * HOUR_S)
+    cluster.clock_set_s += 9 * HOUR_S
     loss = drill(cluster)["a"]
     assert loss.result == api.DRILL_RESULT_NEEDS_RESTORE
     assert loss.findings[0].problem.endswith("It has a backup from 9 hours ago.")
@@ -122,7 +122,7 @@ def test_recent_backup_needs_a_restore_and_is_no_problem(cluster):
 
 def test_old_backup_is_not_enough(cluster):
     back_up_on_a(cluster)
-    cluster.pass_time(72 * HOUR_S)
+    cluster.clock_set_s += 72 * HOUR_S
     (finding,) = drill(cluster)["a"].findings
     assert (finding.result, "too old" in finding.remedy) == (STAYS_DOWN, True)
 
