@@ -112,6 +112,11 @@ hunt: venv  ## try new seeds, and list the branches of the cores that none reach
 	@$(SIMULATION) --hunt '$(or $(MINUTES),8)' --seeds '$(or $(SEEDS),1000000)' \
 	  --first "$(or $(SEED_START),$$(date +%s)000)"
 
+.PHONY: mutate
+mutate: venv  ## list small bugs that no test notices: [IN=folder] [SINCE=branch] [COUNT=100] [SEED=0] [ARGS=--help]
+	@$(BIN)/python -m tools.mutate $(IN) $(if $(SINCE),--since '$(SINCE)') \
+	  $(if $(COUNT),--count '$(COUNT)') $(if $(SEED),--seed '$(SEED)') $(ARGS)
+
 .PHONY: torture
 torture: venv  ## kill real managers, cut them off and fill their disks, as root: [MANAGERS=5] [MINUTES=10] [SEED=S] [FAULTS=a,b] [OUT=folder]
 	@$(BIN)/python -m tests.extended.torture --managers $(or $(MANAGERS),3) --minutes $(or $(MINUTES),10) \
