@@ -70,7 +70,7 @@ def main(
         # The forks end abruptly, and don't remove their temporary folders.
         os.environ["PYTEST_DEBUG_TEMPROOT"] = folder
         gc.enable()
-        options = ["-qq", "--capture=no", "--tb=no", "--timeout=0"]
+        options = ["-qq", "--capture=sys", "--tb=no", "--timeout=0"]
         pytest.main([*options, *shlex.split(tests)], plugins=[trials])
     if len(verdicts) < len(mutations):
         raise click.UsageError(f"The tests didn't finish. Try them alone with: pytest {tests}")
