@@ -12,6 +12,7 @@ from swarm.cli.cluster.group import print_unlock_key
 from swarm.cli.framework.errors import print_warnings
 from swarm.client import Client
 from swarm.client.operations.roots import remove_stolen_node
+from swarm.model.docker.certificate_configs import NAME_PREFIX
 from swarm.model.units import blank_unprintable
 
 # Maps each field of Exposure to its heading.
@@ -28,8 +29,6 @@ _HEADINGS = {
     "volumes": "These volumes have no backup. Give each up with `swarmctl volume abandon`",
     "tokens": "Replace these tokens. The thief can pose as a manager to those who use them",
 }
-# `swarm.gateways.certificates` stores each HTTPS certificate and its key in such a config.
-_CERTIFICATE_PREFIX = "certificates."
 
 
 def remove_stolen(
@@ -88,10 +87,10 @@ def describe_removal(answer: api.RemoveStolenNodeResponse) -> list[str]:
         if names := getattr(answer.exposure, field):
             paragraphs.append("\n  ".join([f"{heading}:", *map(blank_unprintable, names)]))
     if answer.exposure.secrets and any(
-        config.startswith(_CERTIFICATE_PREFIX) for config in answer.exposure.configs
+        config.startswith(NAME_PREFIX) for config in answer.exposure.configs
     ):
         paragraphs.append(
-            f"The configs {_CERTIFICATE_PREFIX}* hold the keys of your HTTPS certificates. Change "
+            f"The configs {NAME_PREFIX}* hold the keys of your HTTPS certificates. Change "
             "the secret certificates-key to order new ones, and revoke the old ones."
         )
     paragraphs.append(

@@ -343,8 +343,10 @@ class DockerRuntime(port.Runtime):
                 raise port.RuntimeFailed(
                     describe_error(error), await self._exit_code(container)
                 ) from None
-        await asyncio.to_thread(cgroup.limit_deployers)
-        started = self._started[task_id] = state.parse_started(await self._inspect(container))
+        found = await self._inspect(container)
+        if found["HostConfig"].get("CgroupParent"):
+            await asyncio.to_thread(cgroup.limit_deployers)
+        started = self._started[task_id] = state.parse_started(found)
         if task_id in self._held:
             # The time counts from now, because a busy Docker can take longer than that to start.
             loop = asyncio.get_running_loop()
