@@ -39,7 +39,7 @@ def review_canaries(ctx: PassContext, service: api.Service, spec: api.ServiceSpe
     changed = copy_with(service)
     canary = changed.canary
     canary.slots[:] = sorted([*task_by_slot, *_choose_slots(ctx, service, list(task_by_slot))])
-    ready = [task for task in new_tasks if is_healthy(task, spec) or _is_done(ctx, task)]
+    ready = [task for task in new_tasks if is_healthy(task, spec) or _is_done(task)]
     if not len(ready) == len(canary.slots) >= canary.replicas:
         canary.running_since_ns = 0
     elif not 0 < canary.running_since_ns <= ctx.now_ns:
@@ -63,10 +63,9 @@ def _current_task(ctx: PassContext, service: api.Service, number: int) -> api.Ta
     return slots.current_task(ctx, slots.stored_tasks_of(ctx, SlotKey(service.id, number, "")))
 
 
-def _is_done(ctx: PassContext, task: api.Task) -> bool:
+def _is_done(task: api.Task) -> bool:
     """Return True if the task has completed for good, and that didn't count as a failure."""
-    is_complete = task.status.state == api.TASK_STATE_COMPLETE and not is_desired_running(task)
-    return is_complete and slots.gave_up(ctx, task)
+    return task.status.state == api.TASK_STATE_COMPLETE and not is_desired_running(task)
 
 
 def _choose_slots(ctx: PassContext, service: api.Service, chosen: Sequence[int]) -> list[int]:

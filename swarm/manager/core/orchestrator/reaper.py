@@ -25,7 +25,7 @@ def reap_slot(
     in SwarmKit's task_reaper.go, the limit is at least `max_attempts + 1`.
     """
     limit = history_limit(ctx.draft)
-    if max_attempts and limit >= 0:
+    if limit >= 0:
         limit = max(limit, max_attempts + 1)
     surplus = len(tasks) - limit if limit >= 0 else 0
     if surplus > 0 and limit > _TASKS_OF_LAST_RESTART:
@@ -41,8 +41,7 @@ def reap_slot(
 def history_limit(view: View) -> int:
     """Return the number of tasks to keep per replica. A negative number means no limit."""
     cluster = view.cluster()
-    limit = cluster.spec.task_history_limit if cluster is not None else -1
-    return max(1, limit) if limit >= 0 else limit
+    return (cluster.spec.task_history_limit or 1) if cluster is not None else -1
 
 
 def prune_revisions(ctx: PassContext, committed: View, service_id: str) -> None:

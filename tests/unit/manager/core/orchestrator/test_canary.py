@@ -263,3 +263,73 @@ def test_waiting_for_a_canary_is_a_problem_only_after_its_abort():
     assert not problems_of_service(shop.store, shop.row("front"), shop.now_ns)
     shop.end(service="web")
     assert problems_of_service(shop.store, shop.row("front"), shop.now_ns)
+
+
+def test_canary_is_promoted_only_after_it_has_started(shop):
+    shop.stuck_images.add("v3")
+    shop.deploy(web("v3", canary=4, labels={AFTER: "1s"}), seconds=10)
+    assert not is_canary_waiting(shop.row())
+    assert describe_canary(shop.row()) == (
+        "4 of 6 replicas start v3:latest as a canary (web.1, web.2, web.3, ...)."
+    )
+    shop.stuck_images.clear()
+    shop.pass_time(5)
+    assert shop.versions() == mixed(0, 6, "v3")
+
+
+def test_single_canary_that_hangs_is_not_promoted(shop):
+    shop.stuck_images.add("v3")
+    shop.deploy(web("v3", labels={AFTER: "1s"}), seconds=10)
+    assert (has_canary(shop.row()), is_canary_waiting(shop.row())) == (True, False)
+
+
+def test_version_that_no_replica_tries_is_not_promoted(shop):
+    shop.deploy(web("v2", 1, labels={AFTER: "1m"}), seconds=70)
+    assert shop.versions() == ["v1"]
+    assert describe_canary(shop.row()).startswith("Too few replicas are left to try v2")
+
+
+def test_lower_count_adds_no_canary(shop):
+    for count in (2, 1):
+        shop.deploy(web("v2", canary=count))
+        assert shop.versions() == mixed(4, 2)
+
+
+def test_unhealthy_old_task_does_not_abort_its_cure(shop):
+    shop.end(service="web")
+    for task in shop.running(shop.row().id):
+        shop.report(task, api.TASK_STATE_RUNNING, health="unhealthy")
+    shop.deploy(web("v3"))
+    assert shop.versions() == mixed(5, 1, "v3")
+
+
+def test_reboot_does_not_abort_a_canary(shop):
+    shop.report(shop.canary(), api.TASK_STATE_SHUTDOWN)
+    shop.pass_time(20)
+    assert shop.versions() == mixed(5, 1)
+
+
+def test_clock_step_does_not_promote_a_canary(shop):
+    shop.deploy(web("v3", labels={AFTER: "1m"}))
+    shop.clock_set_s += 3600
+    shop.pass_time(1)
+    shop.report(shop.canary(), api.TASK_STATE_RUNNING, health="healthy")
+    shop.pass_time(5)
+    assert "The update continues after 1m" in describe_canary(shop.row())
+
+
+def test_service_that_never_worked_gets_no_canary():
+    shop = Trial()
+    shop.deploy(web("bad", 2), seconds=1)
+    shop.deploy(web("v2", 2))
+    assert shop.versions() == mixed(0, 2)
+
+
+def test_canary_of_a_one_shot_replica_may_complete():
+    shop, specs = Trial(), [web(image, 2) for image in ("v1", "v2")]
+    for made in specs:
+        made.task.restart.condition = api.RESTART_CONDITION_NONE
+        shop.deploy(made)
+        first = min(shop.running(shop.row().id), key=lambda task: task.slot)
+        shop.report(first, api.TASK_STATE_COMPLETE)
+    assert is_canary_waiting(shop.row())

@@ -235,3 +235,99 @@ def test_start_order_holds_under_random_failures(new_cluster, seed):
     cluster.pass_time(30)
     cluster.pass_time(30)
     assert not [name for name in names if cluster.store.service(name).held]
+
+
+def test_job_has_started_when_one_of_its_tasks_runs(cluster):
+    job = cluster.spec()
+    job.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=3))
+    create_held(cluster, "import", [], spec=job)
+    create_held(cluster, "web", ["import"])
+    assert not cluster.tasks("web")
+    cluster.obey()
+    assert cluster.running("web")
+
+
+def test_global_dependency_without_a_node_is_awaited(cluster):
+    nowhere = cluster.spec(None, placement={"constraints": ["node.labels.disk==ssd"]})
+    create_held(cluster, "db", [], spec=nowhere)
+    create_held(cluster, "web", ["db"])
+    cluster.obey()
+    assert not cluster.tasks("web")
+
+
+def test_wait_passes_through_a_service_without_replicas(cluster):
+    create_held(cluster, "db", [])
+    create_held(cluster, "api", ["db"], spec=cluster.spec(0))
+    create_held(cluster, "web", ["api"])
+    assert not cluster.tasks("web")
+
+
+def test_stopped_service_waits_again_when_it_is_started(cluster):
+    create_held(cluster, "db", [])
+    create_held(cluster, "web", ["db"])
+    cluster.scale("web", 0)
+    assert not explain(cluster.store, api.ExplainRequest(service="web"), cluster.now_ns).waits_for
+    cluster.scale("web", 1)
+    assert not cluster.tasks("web")
+
+
+def test_each_run_of_a_job_waits_for_its_dependencies(cluster):
+    job = cluster.spec()
+    job.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    create_held(cluster, "db", [])
+    create_held(cluster, "import", ["db"], api.DEPENDENCY_CONDITION_HEALTHY, job)
+    cluster.obey()
+    cluster.report(*cluster.running("db"), api.TASK_STATE_FAILED)
+    cluster.update_service("import", job)
+    assert cluster.store.service("import").held
+
+
+def test_migration_that_was_removed_earlier_is_not_awaited(cluster):
+    web = cluster.spec()
+    create_held(cluster, "migrate", [], spec=cluster.spec(0))
+    create_held(cluster, "web", ["migrate"], api.DEPENDENCY_CONDITION_COMPLETED, web)
+    cluster.obey()
+    cluster.remove_service("migrate")
+    web.task.container.image = "two"
+    cluster.update_service("web", web)
+    cluster.obey()
+    assert [task.revision for task in cluster.running("web")] == [2]
+
+
+def test_earlier_failure_of_a_dependency_holds_no_update(cluster):
+    web = cluster.spec()
+    create_held(cluster, "db", [])
+    create_held(cluster, "web", ["db"], spec=web)
+    cluster.obey()
+    cluster.update_service("db", cluster.spec(image="broken"))
+    cluster.report(*cluster.live("db"), api.TASK_STATE_REJECTED)
+    cluster.pass_time(10)
+    web.task.container.image = "two"
+    cluster.update_service("web", web)
+    cluster.obey()
+    assert [task.revision for task in cluster.running("web")] == [2]
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_scaling_during_an_update_begins_no_wait(cluster, is_paused):
+    web = cluster.spec(2)
+    create_held(cluster, "db", [])
+    create_held(cluster, "web", ["db"], api.DEPENDENCY_CONDITION_HEALTHY, web)
+    cluster.obey()
+    web.task.container.image = "two"
+    cluster.update_service("web", web)
+    if is_paused:
+        cluster.report(cluster.tasks("web")[-1], api.TASK_STATE_REJECTED)
+    cluster.report(*cluster.running("db"), api.TASK_STATE_FAILED)
+    cluster.scale("web", 3)
+    assert not cluster.store.service("web").held
+
+
+def test_awaited_service_that_always_restarts_can_pause(cluster):
+    always = {"condition": api.RESTART_CONDITION_ANY}
+    create_held(cluster, "db", [], spec=cluster.spec(restart=always))
+    create_held(cluster, "web", ["db"], api.DEPENDENCY_CONDITION_COMPLETED)
+    cluster.obey()
+    cluster.update_service("db", cluster.spec(image="broken", restart=always))
+    cluster.report(*cluster.live("db"), api.TASK_STATE_REJECTED)
+    assert cluster.store.service("db").update.state == api.UPDATE_STATE_PAUSED

@@ -85,3 +85,14 @@ def test_a_rollback_names_no_revision_that_is_being_deleted(cluster):
     service = cluster.store.service("web")
     assert service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
     assert cluster.store.spec("web", service.task_revision) is not None
+
+
+def test_task_that_is_still_stopping_is_kept(cluster):
+    cluster.keep_tasks(1)
+    cluster.create_service("web", cluster.spec(1))
+    cluster.obey()
+    (old,) = cluster.running("web")
+    cluster.set_availability(old.node_id, api.NODE_AVAILABILITY_DRAIN)
+    assert cluster.store.task(old.id).desired_state == api.TASK_STATE_SHUTDOWN
+    cluster.obey()
+    assert cluster.store.task(old.id) is None

@@ -202,3 +202,40 @@ def test_global_update_skips_nodes_that_are_down(cluster):
     cluster.revive("b")
     cluster.obey()
     assert revisions(cluster) == [2, 2, 2]
+
+
+def test_broken_replica_is_updated_first(cluster):
+    start(cluster)
+    broken = max(cluster.running("web"), key=lambda task: task.slot)
+    cluster.report(broken, api.TASK_STATE_FAILED)
+    update(cluster)
+    assert [task.slot for task in cluster.live("web") if task.revision == 2] == [broken.slot]
+
+
+def test_update_is_unfinished_until_its_last_task_runs(cluster):
+    start(cluster, replicas=1)
+    update(cluster, replicas=1, monitor_ns=0)
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_UPDATING
+    cluster.obey()
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_COMPLETED
+
+
+def test_health_reports_do_not_extend_the_delay(cluster):
+    start(cluster, replicas=2)
+    update(cluster, replicas=2, parallelism=1, delay_ns=10 * SECOND)
+    cluster.pass_time(8)
+    (new,) = [task for task in cluster.running("web") if task.revision == 2]
+    cluster.report(new, api.TASK_STATE_RUNNING, health="healthy")
+    cluster.pass_time(2)
+    assert revisions(cluster) == [2, 2]
+
+
+def test_clock_of_an_earlier_leader_does_not_extend_delay(cluster):
+    cluster.clock_set_s = 3600
+    start(cluster, replicas=2)
+    update(cluster, replicas=2, parallelism=1, delay_ns=10 * SECOND)
+    cluster.obey()
+    cluster.clock_set_s = 0
+    cluster.fail_over()
+    cluster.pass_time(10)
+    assert revisions(cluster) == [2, 2]

@@ -622,3 +622,69 @@ def test_clock_step_does_not_change_update_duration(cluster, by_s):
     assert status(cluster).state == api.UPDATE_STATE_UPDATING
     cluster.pass_time(4)
     assert status(cluster).state == api.UPDATE_STATE_COMPLETED
+
+
+def test_failed_manual_rollback_is_paused(cluster):
+    start(cluster, replicas=1, rollback=api.UpdateConfig(failure_action=BACK))
+    update(cluster, replicas=1)
+    cluster.pass_time(6)
+    cluster.roll_back("web")
+    fail_the_new_one(cluster)
+    assert (status(cluster).state, image(cluster)) == (api.UPDATE_STATE_ROLLBACK_PAUSED, "one")
+
+
+def test_rollback_tolerates_its_ratio_of_failures(cluster):
+    start(cluster, rollback=api.UpdateConfig(parallelism=1, max_failure_ratio=0.25))
+    update(cluster)
+    cluster.pass_time(6)
+    cluster.roll_back("web")
+    fail_the_new_one(cluster)
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_STARTED
+
+
+def test_paused_update_keeps_its_first_reason(cluster):
+    start(cluster)
+    update(cluster, parallelism=0)
+    cluster.obey()
+    first, second, *_ = cluster.running("web")
+    for task in (first, second):
+        cluster.report(task, api.TASK_STATE_FAILED)
+    assert status(cluster).message == f"update paused {because(first)}"
+
+
+def test_failure_of_an_overtaken_update_does_not_count(cluster):
+    start(cluster)
+    update(cluster, parallelism=0)
+    cluster.obey()
+    update(cluster, "three")
+    overtaken = next(task for task in cluster.live("web") if task.revision == 2)
+    cluster.report(overtaken, api.TASK_STATE_FAILED)
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING
+
+
+@pytest.mark.parametrize(
+    ("condition", "end"),
+    [
+        (api.RESTART_CONDITION_ON_FAILURE, api.TASK_STATE_FAILED),
+        (api.RESTART_CONDITION_ANY, api.TASK_STATE_COMPLETE),
+    ],
+)
+def test_unexpected_exit_after_a_one_shot_task_pauses(cluster, condition, end):
+    cluster.create_service("web", once(cluster, "one"))
+    cluster.obey()
+    cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
+    new = once(cluster, "two")
+    new.task.restart.condition = condition
+    cluster.update_service("web", new)
+    cluster.obey()
+    cluster.report(*cluster.running("web"), end)
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
+
+
+def test_one_shot_task_may_end_before_it_is_seen_running(cluster):
+    cluster.create_service("web", once(cluster, "one"))
+    cluster.report(*cluster.live("web"), api.TASK_STATE_COMPLETE)
+    cluster.update_service("web", once(cluster, "two"))
+    cluster.report(*cluster.live("web"), api.TASK_STATE_COMPLETE)
+    cluster.pass_time(6)
+    assert status(cluster).state == api.UPDATE_STATE_COMPLETED

@@ -34,6 +34,8 @@ class Shop(SmallCluster):
         super().__init__()
         self.add_node("a")
         self.started: list[tuple[str, str]] = []
+        # Tasks with these images are prepared, but never begin to run.
+        self.stuck_images: set[str] = set()
 
     def submit(self, transaction: api.Transaction) -> None:
         transaction = next(
@@ -70,6 +72,8 @@ class Shop(SmallCluster):
         state = super()._next_state(task)
         if state != api.TASK_STATE_RUNNING:
             return state
+        if self.image_of(task) in self.stuck_images:
+            return None
         self.started.append((task.service_name, self.image_of(task)))
         if self.image_of(task) == "bad":
             return api.TASK_STATE_FAILED
