@@ -106,12 +106,18 @@ def _identify(line: str) -> str:
 
 
 def _find_changed_lines(file: Path, branch: str) -> set[int]:
-    command = ["git", "diff", "--no-color", "--unified=0", "--merge-base", branch, "--", file]
-    diff = subprocess.run(command, capture_output=True, text=True, check=False)
-    if diff.returncode:
-        raise click.BadParameter(diff.stderr.strip(), param_hint="--since")
-    hunks = re.findall(r"^@@ \S+ \+(\d+),?(\d*)", diff.stdout, re.MULTILINE)
+    if not _run_git("ls-files", "--", file):
+        return set(range(1, file.read_text().count("\n") + 2))
+    diff = _run_git("diff", "--no-color", "--unified=0", "--merge-base", branch, "--", file)
+    hunks = re.findall(r"^@@ \S+ \+(\d+),?(\d*)", diff, re.MULTILINE)
     return {int(first) + offset for first, length in hunks for offset in range(int(length or 1))}
+
+
+def _run_git(*arguments: str | Path) -> str:
+    done = subprocess.run(["git", *arguments], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise click.BadParameter(done.stderr.strip(), param_hint="--since")
+    return done.stdout
 
 
 def _draw(candidates: list[Mutation], count: int, seed: int) -> list[Mutation]:
