@@ -352,7 +352,6 @@ def attach_login(transaction: api.Transaction, registry_auth: str) -> None:
     if len(registry_auth) > _LOGIN_BYTES_MAX:
         raise InvalidRequest(f"the registry login is larger than {_LOGIN_BYTES_MAX >> 10} KiB")
     for change in transaction.changes:
-        operation = change.WhichOneof("operation")
-        row = change.create if operation == "create" else change.replace
-        if operation != "delete" and row.HasField("service"):
+        row = change.create if change.HasField("create") else change.replace
+        if row.HasField("service"):
             row.service.registry_auth = registry_auth

@@ -303,9 +303,9 @@ class Deployment:
         This lets two services swap ports in one deployment.
         """
         old = self.draft.service_by_name(spec.annotations.name)
-        before = self.draft.spec(old.id, old.revision) if old is not None else None
-        if old is None or before is None:
+        if old is None:
             return
+        before = self.draft.current_spec(old.id)
         kept = {port.SerializeToString() for port in spec.endpoint.ports}
         dropped = {port.SerializeToString() for port in before.endpoint.ports} - kept
         row = copy_with(old)

@@ -135,7 +135,8 @@ def test_label_promotes_and_rollback_has_no_canary(shop, promoted):
 
 
 def test_abort_by_a_user_needs_no_attention(shop):
-    shop.end(service="web")
+    assert not shop.end(service="web").notes
+    assert "canary aborted by ben" in shop.row().update.message
     assert shop.problems() == []
 
 
@@ -181,7 +182,7 @@ def test_plan_ends_at_the_canary(shop):
 
 
 def test_other_ports_are_refused(shop):
-    changed = web("v3")
+    changed = web("v3", 1)
     changed.endpoint.ports.add(target_port=80)
     with pytest.raises(InvalidRequest, match=r"Set the label swarm\.canary to 0"):
         shop.deploy(changed)
@@ -219,7 +220,9 @@ def test_stack_promote_releases_the_dependents():
     shop = Trial()
     shop.deploy(*release("v1"))
     shop.deploy(*release("v2"))
-    shop.end(stack="shop", promote=True)
+    answer = shop.end(stack="shop", promote=True)
+    assert {made.annotations.name for made in answer.services} == {"web", "front"}
+    assert not answer.notes
     assert (shop.versions(), shop.versions("front")) == (mixed(0, 3), ["v2"])
 
 
@@ -333,3 +336,41 @@ def test_canary_of_a_one_shot_replica_may_complete():
         first = min(shop.running(shop.row().id), key=lambda task: task.slot)
         shop.report(first, api.TASK_STATE_COMPLETE)
     assert is_canary_waiting(shop.row())
+
+
+def test_planned_promotion_is_refused_for_a_newer_canary(shop):
+    planned = shop.store.store_version
+    shop.deploy(web("v3"))
+    with pytest.raises(InvalidRequest, match="has changed since --check-index"):
+        shop.end(service="web", promote=True, check_index=planned)
+
+
+def test_canary_that_has_not_started_can_only_be_aborted():
+    shop = Trial()
+    shop.deploy(*release("v1"))
+    shop.stuck_images.add("v2")
+    shop.deploy(*release("v2"))
+    with pytest.raises(InvalidRequest, match="canary of web hasn't started"):
+        shop.end(service="web", promote=True)
+    shop.end(service="web")
+    assert not has_canary(shop.row())
+
+
+def test_stack_without_a_good_release_can_abort():
+    shop = Trial()
+    with pytest.raises(InvalidRequest, match="nothing found in stack"):
+        shop.end(stack="shop")
+    shop.deploy(*release("v1"), spec("mail", "bad"))
+    shop.deploy(*release("v2"))
+    assert [made.annotations.name for made in shop.end(stack="shop").services] == ["web"]
+    assert shop.versions() == mixed(3, 0)
+
+
+def test_ports_can_change_whenever_there_is_no_canary():
+    shop, port = Trial(), {"ports": [{"target_port": 80}]}
+    shop.deploy(web("v1", 2))
+    with pytest.raises(InvalidRequest, match="can't try other ports"):
+        shop.deploy(web("v2", 2, endpoint=port))
+    shop.deploy(web("v2", 1, endpoint=port))
+    shop.rollback()
+    assert (shop.versions(), shop.row().ports) == (mixed(2, 0), [])

@@ -346,3 +346,21 @@ def test_global_run_waits_for_a_machine_that_reboots(jobs):
     assert [task.node_id for task in jobs.working()] == ["a"]
     jobs.finish()
     assert jobs.row.run.state == api.RUN_STATE_SUCCEEDED
+
+
+def test_only_a_scheduled_job_can_be_run_by_hand():
+    web, unscheduled = SmallCluster.spec(), job()
+    web.annotations.name = "job"
+    unscheduled.annotations.labels.clear()
+    for spec, why in ((web, "isn't a job"), (unscheduled, "no schedule"), (job(total=0), "to 0")):
+        jobs = Jobs()
+        jobs.deploy(spec)
+        with pytest.raises(InvalidRequest, match=why):
+            jobs.run_by_hand()
+
+
+def test_run_by_hand_obeys_the_overlap_label(jobs):
+    jobs.deploy(job("manual", overlap="replace"))
+    jobs.run_by_hand()
+    jobs.run_by_hand()
+    assert (jobs.row.run.number, len(jobs.working())) == (2, 1)

@@ -21,6 +21,7 @@ from swarm.manager.core.validate import (
 from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.tasks import is_terminal
+from tests.support.routed_cluster import report_path
 from tests.support.small_cluster import SmallCluster
 from tests.support.users import ROOT
 
@@ -68,13 +69,17 @@ class Shop(SmallCluster):
     def remove(self, row) -> None:
         self.submit(objects.remove(self.store, type(row), row.id, "ann"))
 
+    def report(self, task: api.Task, state: int, *args, **options) -> None:
+        if task.status.state < task.desired_state == api.TASK_STATE_RUNNING:
+            self.started.append((task.service_name, self.image_of(task)))
+        super().report(task, state, *args, **options)
+
     def _next_state(self, task: api.Task) -> int | None:
         state = super()._next_state(task)
         if state != api.TASK_STATE_RUNNING:
             return state
         if self.image_of(task) in self.stuck_images:
             return None
-        self.started.append((task.service_name, self.image_of(task)))
         if self.image_of(task) == "bad":
             return api.TASK_STATE_FAILED
         return api.TASK_STATE_COMPLETE if task.service_name == "migrate" else state
@@ -137,10 +142,9 @@ def test_partial_deployment_records_the_whole_stack(shop):
 
 
 def test_repeats_restarts_and_one_offs_add_no_release(shop):
-    restarted, one_off = spec("web"), spec("web-run")
+    restarted = spec("web")
     restarted.task.force_update = 1
-    one_off.annotations.labels[ONE_OFF_OF_LABEL] = "web"
-    for made in (spec("web"), spec("web"), restarted, one_off):
+    for made in (spec("web"), spec("web"), restarted, one_off()):
         shop.deploy(made)
     assert shop.results() == {1: SUCCEEDED}
 
@@ -219,6 +223,7 @@ def test_rollback_finishes_an_automatic_rollback(shop):
 def test_rollback_recreates_and_removes_services(shop):
     cache = spec("cache")
     cache.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="dump", target="/data")
+    cache.task.container.mounts.add(type=api.MOUNT_TYPE_TMPFS, target="/tmp")
     shop.deploy(spec("web"), spec("mail"))
     shop.deploy(spec("web"), cache, prune=True)
     notes = shop.rollback().notes
@@ -335,3 +340,243 @@ def test_removed_stack_leaves_nothing_behind(shop, one_by_one):
     assert [*shop.store.rows(api.Release), *shop.store.rows(api.ServiceRevision)] == []
     shop.deploy(spec("web"))
     assert shop.results() == {1: SUCCEEDED}
+
+
+def one_off() -> api.ServiceSpec:
+    made = spec("web-run")
+    made.annotations.labels[ONE_OFF_OF_LABEL] = "web"
+    made.task.restart.condition = api.RESTART_CONDITION_NONE
+    return made
+
+
+def list_actions(changes) -> dict[str, int]:
+    return {change.name: change.action for change in changes}
+
+
+def reason(shop: Shop) -> str:
+    return list(releases.history(shop.store, "shop", shop.now_ns))[-1].release.result.reason
+
+
+def test_history_shows_created_and_removed_services(shop):
+    shop.deploy(spec("old"), seconds=0)
+    shop.deploy(spec("new"), prune=True, seconds=0)
+    _, second = releases.history(shop.store, "shop", shop.now_ns)
+    expected = {"new": api.STACK_ACTION_CREATED, "old": api.STACK_ACTION_REMOVED}
+    assert list_actions(second.changes) == expected
+
+
+@pytest.mark.parametrize(
+    ("specs", "expected"),
+    [
+        ([spec("web", "stuck")], "web isn't ready"),
+        (with_migration("stuck")[1:], "migrate hasn't completed"),
+        ([spec("web", "bad")], "web failed (it failed)"),
+    ],
+)
+def test_history_says_why_a_release_has_not_succeeded(shop, specs, expected):
+    shop.stuck_images.add("stuck")
+    shop.deploy(*specs)
+    assert reason(shop) == expected
+
+
+@pytest.mark.parametrize("deployed", ["v1", "hotfix"])
+def test_deployment_after_a_manual_update_is_a_release(shop, deployed):
+    shop.deploy(spec("web"))
+    shop.update(spec("web", "hotfix"))
+    shop.deploy(spec("web", deployed))
+    assert shop.results() == {1: SUCCEEDED, 2: SUCCEEDED}
+
+
+def test_stopped_release_gets_another_chance_to_succeed(shop):
+    shop.deploy(spec("web"), seconds=1)
+    shop.update(spec("web", replicas=0))
+    shop.deploy(spec("web"))
+    assert shop.results() == {1: api.RELEASE_STATE_UNFINISHED, 2: SUCCEEDED}
+
+
+def test_removing_the_broken_service_makes_no_good_release(shop):
+    shop.deploy(spec("db"), spec("web", "bad"))
+    shop.remove(shop.store.service_by_name("web"))
+    shop.pass_time(20)
+    assert shop.results() == {1: FAILED}
+
+
+def test_manual_change_of_placement_makes_no_good_release(shop):
+    nowhere = spec("db")
+    nowhere.task.placement.constraints.append("node.labels.disk==ssd")
+    shop.deploy(nowhere)
+    shop.update(spec("db"))
+    assert (shop.images(), shop.results()) == ({"db": "v1"}, {1: FAILED})
+
+
+def test_scaling_and_one_offs_do_not_end_a_trial(shop):
+    shop.deploy(spec("web"), one_off(), seconds=1)
+    shop.remove(shop.store.service_by_name("web-run"))
+    shop.update(spec("web", replicas=2))
+    assert shop.results() == {1: SUCCEEDED}
+
+
+def test_one_off_is_pruned_only_after_it_has_ended(shop):
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", "v2"), one_off())
+    shop.rollback()
+    shop.deploy(spec("web"), prune=True)
+    shop.report(*shop.running(shop.store.service_by_name("web-run").id), api.TASK_STATE_COMPLETE)
+    shop.deploy(spec("web"), prune=True)
+    assert shop.store.service_by_name("web-run") is None
+    assert list(shop.results()) == [1, 2, 3]
+
+
+def test_rollback_undoes_a_deployment_that_pruned_all(shop):
+    shop.deploy(spec("web"))
+    shop.deploy(prune=True)
+    shop.rollback()
+    assert shop.images() == {"web": "v1"}
+    assert shop.results() == {1: SUCCEEDED, 2: SUCCEEDED, 3: SUCCEEDED}
+
+
+def test_rollback_needs_an_earlier_release(shop):
+    with pytest.raises(InvalidRequest, match="has no releases"):
+        shop.rollback()
+    shop.deploy(spec("web"))
+    with pytest.raises(InvalidRequest, match="no earlier release"):
+        shop.rollback()
+
+
+def test_planned_rollback_is_refused_after_a_manual_update(shop):
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", "v2"))
+    planned = shop.store.store_version
+    shop.update(spec("web", "hotfix"))
+    with pytest.raises(InvalidRequest, match="service web has changed"):
+        shop.rollback(check_index=planned)
+    assert shop.rollback(check_index=shop.store.store_version).rollback_to == 1
+
+
+def test_rollback_swaps_two_ports_back(shop):
+    def deploy(**ports: int) -> None:
+        endpoints = {
+            name: {"ports": [{"target_port": 80, "published_port": port}]}
+            for name, port in ports.items()
+        }
+        shop.deploy(*(spec(name, endpoint=endpoint) for name, endpoint in endpoints.items()))
+
+    deploy(blue=80, green=81)
+    deploy(blue=81, green=80)
+    shop.rollback()
+    assert shop.store.service_by_name("blue").ports[0].published_port == 80
+
+
+def test_rollback_needs_its_config_and_a_network_by_name(shop):
+    report_path(shop, "a")
+    shop.submit(images.register(shop.store, [api.Image(id=f"sha256:{'1' * 64}", names=["v1"])], ""))
+    web, networks = spec("web"), [api.NetworkSpec(annotations={"name": "back"})]
+    web.task.container.configs.add(config_name="site")
+    web.task.networks.add(network_name="back")
+    shop.deploy(web, networks=networks, configs=[{"annotations": {"name": "site"}, "data": b"1"}])
+    shop.deploy(spec("web"))
+    shop.remove(shop.store.get_by_name(api.Network, "back"))
+    with pytest.raises(InvalidRequest, match=r"removed: network back\."):
+        shop.rollback()
+    shop.deploy(networks=networks)
+    shop.rollback()
+    shop.deploy(spec("web"))
+    shop.remove(shop.store.get_by_name(api.Config, "site"))
+    with pytest.raises(InvalidRequest, match=r"removed: config site\."):
+        shop.rollback()
+
+
+def test_rollback_keeps_tasks_that_a_bad_restart_left(shop):
+    bad = spec("web", "bad", 2)
+    bad.task.force_update = 1
+    shop.deploy(spec("db"), spec("web", replicas=2))
+    shop.deploy(bad)
+    shop.started.clear()
+    expected = {"db": api.STACK_ACTION_UNCHANGED, "web": api.STACK_ACTION_UPDATED}
+    assert (list_actions(shop.rollback().changes), shop.started) == (expected, [])
+
+
+def test_rollback_does_not_wait_for_a_broken_dependency(shop):
+    needs = [api.ServiceDependency(service_name="db")]
+    for image in ("v1", "v2"):
+        shop.deploy(spec("db", f"db-{image}"), spec("web", image, depends_on=needs))
+    shop.stuck_images.add("db-v1")
+    shop.rollback()
+    assert shop.images() == {"web": "v1"}
+
+
+def test_rollback_to_an_unproved_release_runs_its_migration(shop):
+    shop.deploy(*with_migration("v1"), seconds=1)
+    shop.deploy(*with_migration("v2"))
+    shop.started.clear()
+    assert "Release 1 didn't succeed" in shop.rollback(to=1).notes[0]
+    assert shop.started == [("migrate", "v1"), ("web", "v1")]
+
+
+def test_rollback_skips_a_job_that_nothing_waits_for(shop):
+    for image in ("v1", "v2"):
+        shop.deploy(*with_migration(image)[:2])
+    shop.rollback()
+    assert shop.started.count(("migrate", "v1")) == 1
+
+
+@pytest.mark.parametrize("as_job", [True, False])
+def test_migration_runs_again_after_its_rollback(shop, as_job):
+    for image in ("v1", "v2"):
+        shop.deploy(*with_migration(image, as_job=as_job))
+    shop.rollback()
+    shop.started.clear()
+    for image in ("v1", "v2"):
+        shop.deploy(*with_migration(image, as_job=as_job))
+    assert shop.started == [("migrate", "v2"), ("web", "v2")]
+
+
+@pytest.mark.parametrize("as_job", [True, False])
+def test_rollback_ends_a_repeated_migration_that_hangs(shop, as_job):
+    shop.deploy(*with_migration("v1", "schema", as_job=as_job))
+    shop.stuck_images.add("schema")
+    again = with_migration("v2", "schema", as_job=as_job)
+    again[1].task.force_update = 1
+    shop.deploy(*again)
+    shop.rollback()
+    assert not shop.live(shop.store.service_by_name("migrate").id)
+    assert shop.results()[3] == SUCCEEDED
+
+
+def test_same_file_resumes_a_paused_update(shop):
+    shop.deploy(spec("web", replicas=2))
+    shop.deploy(spec("web", "v2", 2), seconds=1)
+    shop.report(shop.running(shop.store.service_by_name("web").id)[0], api.TASK_STATE_FAILED)
+    shop.deploy(spec("web", "v2", 2))
+    assert shop.store.service_by_name("web").update.state == api.UPDATE_STATE_COMPLETED
+
+
+def test_same_file_leaves_a_service_that_crashed_once(shop):
+    shop.deploy(spec("web", replicas=2))
+    shop.report(shop.running(shop.store.service_by_name("web").id)[0], api.TASK_STATE_FAILED)
+    shop.deploy(spec("web", replicas=2))
+    assert shop.store.service_by_name("web").revision == 1
+
+
+def test_each_update_runs_a_job_without_a_schedule(shop):
+    _, job, _ = with_migration("v1")
+    shop.deploy(job)
+    shop.update(job)
+    assert shop.started == [("migrate", "v1")] * 2
+
+
+def test_new_service_ignores_an_earlier_failed_update(shop):
+    shop.deploy(spec("db"))
+    shop.deploy(spec("db", "bad"))
+    shop.deploy(spec("web", depends_on=[{"service_name": "db"}]))
+    assert shop.images() == {"db": "v1", "web": "v1"}
+
+
+def test_scaling_does_not_release_a_held_update(shop):
+    needs = [{"service_name": "db"}]
+    shop.deploy(spec("db"), spec("web", depends_on=needs))
+    shop.deploy(spec("db", "bad"), spec("web", "v2", depends_on=needs))
+    shop.update(spec("web", "v2", 2, depends_on=needs))
+    assert shop.images()["web"] == "v1"
+    shop.update(spec("web", "v3", 2, depends_on=needs))
+    assert shop.images()["web"] == "v3"

@@ -11,6 +11,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import RandomIds, Store, redacted
 from swarm.manager.core.validate import releases, service, stack, stack_versions
+from swarm.model.messages import copy_with
 from swarm.model.project_files import sent_file_name
 
 
@@ -33,6 +34,7 @@ class Cluster:
                 api.ServiceSpec: "services",
                 api.SecretSpec: "secrets",
                 api.ConfigSpec: "configs",
+                api.NetworkSpec: "networks",
             }
             getattr(request, kinds[type(part)]).append(part)
         transaction, changes = stack.deploy(self.store, request, self.ids, 0, "me")
@@ -362,3 +364,66 @@ def test_cycle_is_found_in_a_long_chain_of_dependencies():
     chain = [spec(name, needs=[other]) for name, other in itertools.pairwise(names)]
     assert find_cycle(chain) == []
     assert find_cycle([*chain, spec(names[-1], needs=["s1"])]) == [*names[1:], "s1"]
+
+
+@pytest.mark.parametrize("name", ["", "my shop", "a/b"])
+def test_stack_needs_a_valid_name(cluster, name):
+    with pytest.raises(InvalidRequest, match="stack name"):
+        cluster.deploy(spec("web"), name=name)
+
+
+def test_empty_name_removes_no_service_outside_stacks(cluster):
+    cluster.apply(service.create(cluster.store, spec("web"), cluster.ids, "me"))
+    with pytest.raises(InvalidRequest, match="stack name"):
+        cluster.remove("")
+
+
+@pytest.mark.parametrize(
+    "part", [secret("shared"), api.NetworkSpec(annotations={"name": "shared"})]
+)
+def test_only_its_own_stack_redeploys_an_object(cluster, part):
+    labelled = copy_with(part)
+    labelled.annotations.labels["team"] = "web"
+    actions = [cluster.deploy(one) for one in (part, part, labelled)]
+    assert actions == [[("shared", action)] for action in (CREATED, UNCHANGED, UPDATED)]
+    with pytest.raises(InvalidRequest, match=r"^\w+ shared already exists and is of stack s"):
+        cluster.deploy(part, name="other")
+
+
+def test_stack_cannot_own_the_ingress_network(cluster):
+    with pytest.raises(InvalidRequest, match="can't be part of a stack"):
+        cluster.deploy(api.NetworkSpec(annotations={"name": "ingress"}, ingress=True))
+
+
+def test_old_secret_stays_while_another_stack_uses_it(cluster):
+    cluster.deploy(secret("s_key"))
+    cluster.apply(service.create(cluster.store, spec("cron", secrets=["s_key"]), cluster.ids, "me"))
+    assert cluster.deploy(secret("s_key", b"new")) == [("s_key_v2", CREATED)]
+
+
+def test_deployment_fails_if_its_secret_is_removed_meanwhile(cluster):
+    cluster.deploy(secret("key"), name="other")
+    request = api.DeployStackRequest(name="s", services=[spec("web", secrets=["key"])])
+    late, _ = stack.deploy(cluster.store, request, cluster.ids, 0, "me")
+    cluster.remove("other")
+    cluster.store.apply(cluster.index + 1, 1, api.LogPayload(transactions=[late]))
+    assert not cluster.store.services()
+
+
+@pytest.mark.parametrize(("target", "path"), [("", "site"), ("/etc/site", "/etc/site")])
+def test_new_version_of_a_config_keeps_its_path(cluster, target, path):
+    web = spec("web")
+    web.task.container.configs.add(config_name="site", file={"name": target})
+    for data in (b"old", b"new"):
+        cluster.deploy(api.ConfigSpec(annotations={"name": "site"}, data=data), web)
+    deployed = cluster.store.current_spec(cluster.store.service_by_name("web").id)
+    (config,) = deployed.task.container.configs
+    assert (config.config_name, config.file.name) == ("site_v2", path)
+
+
+def test_update_without_a_login_keeps_the_old_one(cluster):
+    cluster.logins["web"] = "login"
+    cluster.deploy(spec("web"))
+    cluster.logins.clear()
+    cluster.deploy(spec("web", image="y"))
+    assert cluster.store.service_by_name("web").registry_auth == "login"

@@ -102,3 +102,19 @@ def test_registry_image_is_unneeded_once_no_service_has_it(store: Store) -> None
     create_service(store, "redis:6", "redis:7", f"redis:8@{A}")
     _, answer = release(store, "other", ["redis:6", "redis:7", A], LATER_NS)
     assert (list(answer.unneeded), list(answer.spare)) == (["redis:6"], [])
+
+
+@pytest.mark.parametrize("keepers", [[], ["removed"], ["down"]])
+def test_last_reachable_copy_stays(store: Store, keepers) -> None:
+    down = api.Node(id="down", status={"state": api.NODE_STATE_DOWN})
+    down.description.images.address = "down:1"
+    down.description.images.digests.append(A)
+    create(store, down, api.Image(id=A, keeper_node_ids=keepers))
+    assert outcome(store, "other") == "kept"
+
+
+def test_pulled_image_is_shown_with_the_stack_that_uses_it(store: Store) -> None:
+    create_service(store, "nginx:1")
+    item = api.DiskItem(id=A, name="nginx:1")
+    describe_item(store, item)
+    assert (item.in_use, item.stacks) == (True, ["shop"])
