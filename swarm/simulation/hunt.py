@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from coverage import Coverage
 
 import swarm
-from swarm.simulation.runner import Setup, report_failure, run_seeds
+from swarm.simulation.runner import Setup, describe_stories, report_failure, run_seeds
 from swarm.simulation.scenario import draw_recipe
 from swarm.simulation.simulation import Result
 
@@ -22,7 +22,7 @@ _CORES = [str(Path(swarm.__file__).parent / part / "core") for part in ("manager
 def hunt(setup: Setup, seeds: range, jobs: int, minutes: int) -> int:
     """Run the seeds until the time is up, print a report, and return the exit code."""
     deadline = time.monotonic() + 60 * minutes
-    failed: list[Result] = []
+    finished: list[Result] = []
     last = seeds.start
     # Other processes may still be writing to the folder when the time is up.
     with TemporaryDirectory(ignore_cleanup_errors=True) as name:
@@ -30,12 +30,14 @@ def hunt(setup: Setup, seeds: range, jobs: int, minutes: int) -> int:
         with closing(run_seeds(partial(_run_measured, setup, folder), seeds, jobs)) as results:
             for result in results:
                 last = result.seed
+                finished.append(result)
                 if result.failed:
-                    failed.append(result)
                     print(f"seed {last} fails", flush=True)
                 if time.monotonic() > deadline:
                     break
         _print_unreached(folder, range(seeds.start, last + 1))
+    print(*describe_stories(finished), sep="\n")
+    failed = [result for result in finished if result.failed]
     for result in failed:
         report_failure(result, choose_setup(setup, result.seed), with_trace=False)
     print(f"{len(failed)} of the seeds {seeds.start} to {last} failed")

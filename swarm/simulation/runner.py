@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
+from itertools import chain
 from multiprocessing import active_children, get_context
 from typing import NoReturn
 
@@ -17,7 +18,7 @@ import click
 
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
-from swarm.simulation.scenario import FAULTS, draw_scenario
+from swarm.simulation.scenario import FAULTS, WORKLOADS, draw_scenario
 from swarm.simulation.simulation import Result, simulate
 
 # The number of seeds to queue in advance for each worker process.
@@ -136,6 +137,17 @@ def report_failure(result: Result, setup: Setup, *, with_trace: bool) -> None:
         print(f"  {line}")
     print(f"  replay it: {setup.replay_command(result.seed)}")
     sys.stdout.flush()
+
+
+def describe_stories(results: Sequence[Result]) -> Generator[str]:
+    """Yield a line for each workload that says how often its story was complete."""
+    for name in WORKLOADS:
+        missed = [one.missed_steps[name] for one in results if name in one.missed_steps]
+        line = f"{name}: the story was complete in {missed.count([])} of {len(missed)} seeds"
+        for step, count in Counter(chain(*missed)).most_common(1):
+            line += f', and {count} missed "{step}"'
+        if missed:
+            yield line
 
 
 def _exit_interrupted(summary: _Summary) -> NoReturn:

@@ -24,6 +24,7 @@ from swarm.simulation.workloads.client import Client
 from swarm.simulation.workloads.databases import DatabaseUser, follow_advice
 from swarm.simulation.workloads.drills import check_drill
 from swarm.simulation.workloads.notices import Receiver
+from swarm.simulation.workloads.outcomes import Outcomes
 from swarm.simulation.workloads.releases import ReleaseUser
 from swarm.simulation.workloads.restores import ClusterBackups
 from swarm.simulation.workloads.stack_backups import StackOwner
@@ -48,6 +49,8 @@ class Result:
     faults: dict[str, int] = field(default_factory=dict[str, int])
     operations: dict[str, int] = field(default_factory=dict[str, int])
     states: set[int] = field(default_factory=set[int])
+    # Maps each workload to the steps of its story that weren't reached.
+    missed_steps: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     invariant: str = ""
     detail: str = ""
     trace: list[str] = field(default_factory=list[str])
@@ -92,6 +95,7 @@ def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> R
     result.faults = nemesis.counts
     result.operations = cluster.invariants.history.counts
     result.states = cluster.invariants.states.seen
+    result.missed_steps = cluster.stories.missing_by_workload
     result.cpu_s = time.process_time() - began
     result.sha256 = trace.sha256
     return result
@@ -101,6 +105,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     scenario: Scenario = cluster.scenario
     loop = cluster.loop
     cluster.start_machines()
+    cluster.invariants.watchers.append(Outcomes(cluster).record_steps)
     clients = [Client(cluster, number + 1) for number in range(scenario.clients)]
     for client in clients:
         spawn(loop, client.run(scenario.fault_period_s))

@@ -9,7 +9,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
-from swarm.manager.core.store import Store, View
+from swarm.manager.core.store import Store, StoreChange, View
 from swarm.simulation.invariants.access import AccessInvariants
 from swarm.simulation.invariants.autoscaling import check_autoscaling
 from swarm.simulation.invariants.canaries import CanaryInvariants
@@ -94,6 +94,8 @@ class Invariants:
         self.history = History(mirror, cluster.loop)
         self.states = States()
         self.checked = 0
+        # Workloads add functions that get the changes of each committed entry.
+        self.watchers: list[Callable[[Sequence[StoreChange]], None]] = []
 
     def begin(self, store: Store) -> None:
         """Record the initial state that all managers share at log index 1."""
@@ -171,6 +173,8 @@ class Invariants:
         self.ports.check_entry()
         self.statuses.check_entry(changes)
         self.refusals.on_applied(entry)
+        for watch in self.watchers:
+            watch(changes)
 
     def on_turn(
         self, host: ManagerHost, events: Sequence[ev.Event], effects: Sequence[fx.Effect]

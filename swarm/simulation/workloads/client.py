@@ -175,7 +175,7 @@ class Client:
             {row[0]: row[3] for row in rows},
             {row[2].annotations.name: writer_of(row[2]) for row in rows},
         )
-        return [(row[0], row[1], row[2]) for row in rows if _is_own(row[2])]
+        return [(row[0], row[1], row[2]) for row in rows if is_own(row[2])]
 
     def _create_random(self) -> control.Steps:
         name = f"web-{self.name}-{self._requests}"
@@ -450,7 +450,7 @@ class Client:
             if not isinstance(stuck, control.Done):
                 continue
             if not surplus:
-                surplus = [(*row, False) for row in stuck.answer if _is_own(row[2])]
+                surplus = [(*row, False) for row in stuck.answer if is_own(row[2])]
             if not surplus:
                 return
             for service_id, version, spec, goes in surplus:
@@ -482,12 +482,16 @@ class Client:
             return outcome
         refusals = self._cluster.invariants.refusals
         refusals.check_answer(request_id, outcome)
+        if isinstance(outcome, control.Refused):
+            self._cluster.stories.reach("refusals", "refused")
         rng = self._rng_of("repeats")
         if rng.random() < (0.5 if "refusals" in self._switched_on else 0.1):
             # Send the request again to simulate a delayed duplicate.
             yield rng.choice((0.0, 0.5, 3.0))
             again = yield from self._caller.write(request)
             refusals.check_repeat(request_id, outcome, again)
+            if isinstance(again, control.Refused):
+                self._cluster.stories.reach("refusals", "refused again")
         return outcome
 
     def _trace_step(self, *what: object) -> None:
@@ -503,7 +507,7 @@ class Client:
         return spec
 
 
-def _is_own(spec: api.ServiceSpec) -> bool:
+def is_own(spec: api.ServiceSpec) -> bool:
     """Return False for the services and containers that other simulated users look after."""
     if spec.annotations.name == canaries.SERVICE or TEAM in spec.annotations.labels:
         return False

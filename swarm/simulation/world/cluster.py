@@ -25,6 +25,7 @@ from swarm.simulation.world.network import Network
 from swarm.simulation.world.repositories import Repositories
 from swarm.simulation.world.roots import FIRST_ROOT
 from swarm.simulation.world.routers import Router
+from swarm.simulation.world.stories import Stories
 from swarm.worker.runtime.port import TaskRun
 
 
@@ -62,6 +63,7 @@ class Cluster:
         self.behaviour = Behaviour()
         self.starts: dict[str, str] = {}
         self.repositories = Repositories()
+        self.stories = Stories(scenario.workloads)
         self.check_mutation = scenario.check_mutation
         self.timing = Timing(
             election_ticks=scenario.election_ticks,
