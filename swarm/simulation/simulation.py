@@ -111,27 +111,23 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         spawn(loop, client.run(scenario.fault_period_s))
     container_user = ContainerUser(cluster)
     cluster.checks_at_rest.append(container_user.find_problem)
-    if "containers" in scenario.workloads:
-        spawn(loop, container_user.run(scenario.fault_period_s))
     if "notices" in scenario.workloads:
         receiver = Receiver(cluster)
         cluster.checks_at_rest.append(receiver.find_fault)
         spawn(loop, receiver.run())
-    users: list[ReleaseUser | CanaryUser | DatabaseUser | StackOwner | Team | TransferUser] = []
-    if "users" in scenario.workloads:
-        users.append(Team(cluster))
-    if "releases" in scenario.workloads:
-        users.append(ReleaseUser(cluster))
-    if "canaries" in scenario.workloads:
-        users.append(CanaryUser(cluster))
     backups = ClusterBackups(cluster)
     if "databases" in scenario.workloads:
         spawn(loop, backups.run(scenario.fault_period_s))
-        users.append(DatabaseUser(cluster))
-    if "stack_backups" in scenario.workloads:
-        users.append(StackOwner(cluster))
-    if "transfers" in scenario.workloads:
-        users.append(TransferUser(cluster))
+    user_by_workload = {
+        "containers": container_user,
+        "users": Team(cluster),
+        "releases": ReleaseUser(cluster),
+        "canaries": CanaryUser(cluster),
+        "databases": DatabaseUser(cluster),
+        "stack_backups": StackOwner(cluster),
+        "transfers": TransferUser(cluster),
+    }
+    users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
     awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
@@ -142,7 +138,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     def is_busy() -> bool:
         # The last user may still change nodes, if it is the one who drains them.
         drains = "transfers" in scenario.workloads and not awaited[len(users) - 1].done.is_set
-        return drains or any(c.busy for c in clients) or loop.now < container_user.busy_until
+        return drains or any(c.busy for c in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
     if scenario.workloads & {"volumes", "databases", "transfers", "stack_backups"}:

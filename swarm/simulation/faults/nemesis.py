@@ -394,9 +394,9 @@ class Nemesis:
         if not promote and len(managers) > 2 and self._rng.random() < 0.5:
             # The leader must postpone the removal if the remaining managers would lack a quorum.
             spawn(cluster.loop, self._crash_manager(cluster.pick_manager(self._rng)))
-        outcome = yield from self._operator.change_role(name, manager=promote)
-        if isinstance(outcome, control.NotKnown):
-            yield control.DEADLINE_S
+        yield from self._operator.change_role(name, manager=promote)
+        while self._operator.busy:
+            yield 0.2
         self._disks.members_change = False
         yield self._rng.uniform(0.5, 3.0)
         return True

@@ -37,7 +37,8 @@ class CanaryUser(StackUser):
             else:
                 spec.replicated.replicas = rng.randint(0, 5)
             yield from self._deploy([spec])
-        yield max(0.0, self._late_until - loop.now)
+        while self._caller.has_open_write:
+            yield 0.2
         spec = self._draw_version(failure_rate=0.0)
         spec.annotations.labels[CANARY.label] = "0"
         spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE

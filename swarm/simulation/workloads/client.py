@@ -63,12 +63,10 @@ class Client:
         timeout_s = self._rng.choice(_TIMEOUTS_S) if number else max(_TIMEOUTS_S)
         self._caller = control.Caller(cluster, self.name, self._rng, timeout_s)
         self._busy = False
-        # A request that timed out may still take effect until this time.
-        self._late_until = 0.0
 
     @property
     def busy(self) -> bool:
-        return self._busy or self._cluster.loop.now < self._late_until
+        return self._busy or self._caller.has_open_write
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng_of("actions"), self._cluster.loop
@@ -478,7 +476,6 @@ class Client:
         self._trace_step(what, request_id, outcome)
         history.end_write(operation, request_id, outcome, intent)
         if isinstance(outcome, control.NotKnown):
-            self._late_until = self._cluster.loop.now + control.DEADLINE_S
             return outcome
         refusals = self._cluster.invariants.refusals
         refusals.check_answer(request_id, outcome)

@@ -36,7 +36,8 @@ class ReleaseUser(StackUser):
             if rng.random() < 0.3:
                 yield from self._roll_back()
                 yield rng.expovariate(0.7)
-        yield max(0.0, self._late_until - loop.now)
+        while self._caller.has_open_write:
+            yield 0.2
         services = self._draw_release(failure_rate=0.0)
         while not isinstance((yield from self._deploy_release(services)), control.Done):
             yield 0.5

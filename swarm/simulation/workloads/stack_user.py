@@ -15,8 +15,6 @@ class StackUser:
         self._rng = cluster.streams.of(stack_name)
         self._caller = control.Caller(cluster, stack_name, self._rng, _TIMEOUT_S)
         self._requests = 0
-        # An unanswered request may still take effect until this time.
-        self._late_until = 0.0
 
     def _deploy(self, services: list[api.ServiceSpec], *words: str) -> control.Steps:
         request = api.DeployStackRequest(name=self._name, services=services)
@@ -31,7 +29,4 @@ class StackUser:
         self._requests += 1
         request_id = f"{self._name}.{self._requests}"
         self._cluster.note(self._name, "client", *words, request_id)
-        outcome = yield from self._caller.write(control.Change(request_id, build))
-        if isinstance(outcome, control.NotKnown):
-            self._late_until = self._cluster.loop.now + control.DEADLINE_S
-        return outcome
+        return (yield from self._caller.write(control.Change(request_id, build)))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Ids, View
@@ -16,6 +18,7 @@ from swarm.simulation.world.containers import BROKEN_IMAGE
 from swarm.simulation.world.manager_host import ManagerHost
 
 _NAME = "docker"
+_TIMEOUT_S = 5.0
 _VERBS = ("start", "start", "restart", "stop", "SIGKILL", "SIGTERM")
 _CONTAINERS = ("app-1", "app-2", "app-3")
 # Containers compete for this port, so that one can start only while the others are stopped.
@@ -30,8 +33,7 @@ class ContainerUser:
         self._rng = cluster.streams.of("containers")
         # Maps the id of each request to its container's name and its verb.
         self._asked: dict[str, tuple[str, str]] = {}
-        # An unanswered request may still take effect until this time.
-        self.busy_until = 0.0
+        self._caller = control.Caller(cluster, _NAME, self._rng, _TIMEOUT_S)
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
@@ -40,16 +42,17 @@ class ContainerUser:
             known = self._cluster.invariants.mirror.services.values()
             verb = rng.choice(_VERBS) if any(row.name == name for row in known) else "create"
             # A client that is killed doesn't wait for the answer, and never tries again.
-            yield from self.send_request(name, verb, timeout_s=rng.choice((0.001, 5.0)))
+            yield from self.send_request(name, verb, timeout_s=rng.choice((0.001, _TIMEOUT_S)))
             yield rng.expovariate(3.0)
+        while self._caller.has_open_write:
+            yield 0.2
 
     def send_request(self, name: str, verb: str, timeout_s: float) -> control.Steps:
         request_id = f"{_NAME}.{len(self._asked)}"
         self._asked[request_id] = (name, verb)
         self._cluster.note(_NAME, "client", verb, name, request_id)
         build = self._draw_creation(name) if verb == "create" else self._draw_change(name, verb)
-        caller = control.Caller(self._cluster, _NAME, self._rng, timeout_s)
-        self.busy_until = self._cluster.loop.now + timeout_s + control.DEADLINE_S
+        caller = replace(self._caller, timeout_s=timeout_s)
         yield from caller.write(control.Change(request_id, build))
 
     def _draw_creation(self, name: str) -> control.Build:

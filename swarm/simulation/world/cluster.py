@@ -62,6 +62,7 @@ class Cluster:
         self.loads = Loads(self)
         self.behaviour = Behaviour()
         self.starts: dict[str, str] = {}
+        self.sent_at_by_request_id: dict[str, float] = {}
         self.repositories = Repositories()
         self.stories = Stories(scenario.workloads)
         self.check_mutation = scenario.check_mutation

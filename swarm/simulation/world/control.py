@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 # This matches the real API's default request deadline.
 DEADLINE_S = 15.0
 _READ_S = 5.0
+# The network delays no message for this long.
+_IN_FLIGHT_S = 1.0
 
 Steps = Generator["float | Wait", Any, Any]
 Query = Callable[[View], Any]
@@ -79,6 +81,13 @@ class Change:
 
 def serve_write(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps:
     """Commit a write if this manager is the leader, or forward it to the leader."""
+    host.open_request_ids.append(request.request_id)
+    outcome = yield from _route_write(host, request, forwarded=forwarded)
+    host.open_request_ids.remove(request.request_id)
+    return outcome
+
+
+def _route_write(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps:
     loop = host.cluster.loop
     route = Route(forwarded, loop.now + DEADLINE_S)
     while True:
@@ -144,6 +153,7 @@ def _forward_to_leader(host: ManagerHost, request: Change, leader: ForwardToLead
         raise Unavailable("no leader")
     loop = host.cluster.loop
     deadline = loop.now + leader.timeout_s
+    host.cluster.sent_at_by_request_id[request.request_id] = loop.now
     answer = call_from(
         host.cluster, host.name, name, lambda other: serve_write(other, request, forwarded=True)
     )
@@ -190,12 +200,29 @@ class Caller:
     source: str
     rng: random.Random
     timeout_s: float
+    unanswered_ids: list[str] = field(default_factory=list[str])
+
+    @property
+    def has_open_write(self) -> bool:
+        """True while a write without an answer may still be appended to the log."""
+        cluster = self.cluster
+        return any(
+            cluster.loop.now < cluster.sent_at_by_request_id[key] + _IN_FLIGHT_S
+            or any(key in host.open_request_ids for host in cluster.managers())
+            for key in self.unanswered_ids
+        )
 
     def read(self, query: Query) -> Steps:
         return self._call_any(lambda host: serve_read(host, query))
 
     def write(self, request: Change) -> Steps:
-        return self._call_any(lambda host: serve_write(host, request, forwarded=False))
+        outcome = yield from self._call_any(
+            lambda host: serve_write(host, request, forwarded=False)
+        )
+        if isinstance(outcome, NotKnown):
+            self.unanswered_ids.append(request.request_id)
+            self.cluster.sent_at_by_request_id[request.request_id] = self.cluster.loop.now
+        return outcome
 
     def _call_any(self, method: Callable[[ManagerHost], Steps]) -> Steps:
         loop = self.cluster.loop

@@ -68,6 +68,8 @@ class ManagerHost(Restartable):
         self._turning = False
         self._turn_rng = cluster.streams.of(f"turns/{machine.name}/{raft_id}")
         self._token = 0
+        # The ids of the clients' writes that this process is working on.
+        self.open_request_ids: list[str] = []
         self._promises: dict[int, Signal] = {}
         self.role_change = Signal(cluster.loop)
         self._sessions: dict[str, AgentStream] = {}
@@ -151,6 +153,7 @@ class ManagerHost(Restartable):
         self._paused = self._turning = False
         self._events.clear()
         self._promises.clear()
+        self.open_request_ids.clear()
         self.role_change.set()
         self.role_change = Signal(self.cluster.loop)
         for stream in list(self._sessions.values()):
