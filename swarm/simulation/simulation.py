@@ -23,6 +23,7 @@ from swarm.simulation.workloads.canaries import CanaryUser
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.workloads.databases import DatabaseUser, follow_advice
 from swarm.simulation.workloads.drills import check_drill
+from swarm.simulation.workloads.finishers import CLIENT_WORKLOADS, Finisher
 from swarm.simulation.workloads.notices import Receiver
 from swarm.simulation.workloads.outcomes import Outcomes
 from swarm.simulation.workloads.releases import ReleaseUser
@@ -118,6 +119,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     backups = ClusterBackups(cluster)
     if "databases" in scenario.workloads:
         spawn(loop, backups.run(scenario.fault_period_s))
+    transfer_user = TransferUser(cluster)
     user_by_workload = {
         "containers": container_user,
         "users": Team(cluster),
@@ -125,10 +127,11 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         "canaries": CanaryUser(cluster),
         "databases": DatabaseUser(cluster),
         "stack_backups": StackOwner(cluster),
-        "transfers": TransferUser(cluster),
+        "transfers": transfer_user,
     }
     users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
-    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]
+    finishers = [Finisher(cluster, name) for name in CLIENT_WORKLOADS if name in scenario.workloads]
+    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in (*users, *finishers)]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
     nemesis.start_faults()
@@ -136,9 +139,8 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     nemesis.stop_faults()
 
     def is_busy() -> bool:
-        # The last user may still change nodes, if it is the one who drains them.
-        drains = "transfers" in scenario.workloads and not awaited[len(users) - 1].done.is_set
-        return drains or any(c.busy for c in clients)
+        drains = any(user.changes_nodes for user in (transfer_user, *finishers))
+        return drains or any(client.busy for client in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
     if scenario.workloads & {"volumes", "databases", "transfers", "stack_backups"}:

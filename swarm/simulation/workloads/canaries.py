@@ -6,7 +6,16 @@ from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import canaries
 from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
+from swarm.model.units import NS_PER_SECOND
+from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import specs
+from swarm.simulation.workloads.pursuit import (
+    HAS_EFFECT,
+    must_succeed,
+    next_steps,
+    running_tasks,
+    wait_for,
+)
 from swarm.simulation.workloads.stack_user import StackUser
 from swarm.simulation.world import control
 from swarm.simulation.world.cluster import Cluster
@@ -23,14 +32,18 @@ class CanaryUser(StackUser):
         super().__init__(cluster, STACK)
 
     def run(self, until: float) -> control.Steps:
-        rng, loop = self._rng, self._cluster.loop
+        rng = self._rng
         spec = self._draw_version(failure_rate=0.0)
         yield from self._deploy([spec])
-        while loop.now < until:
+        for step in next_steps(self._cluster, STACK, rng, until):
+            if step:
+                spec = self._draw_version(failure_rate=0.0)
+                yield from self._try_version(spec, promote=step != "aborted")
+                continue
             yield rng.expovariate(0.8)
             action = rng.choice(("update", "update", "scale", "scale", "end"))
             if action == "end":
-                yield from self._end_canary()
+                yield from self._end_canary(promote=rng.random() < 0.5)
                 continue
             if action == "update":
                 spec = self._draw_version(failure_rate=0.2)
@@ -45,6 +58,23 @@ class CanaryUser(StackUser):
         while not isinstance((yield from self._deploy([spec])), control.Done):
             yield 0.5
 
+    def _try_version(self, spec: api.ServiceSpec, *, promote: bool) -> control.Steps:
+        """Deploy a version and end its canary. Wait until it runs everywhere or nowhere."""
+        cluster, version = self._cluster, spec.task.container.labels[STACK]
+        spec.annotations.labels[CANARY_PROMOTE_AFTER.label] = "never"
+        spec.update.monitor_ns = spec.rollback.monitor_ns = NS_PER_SECOND // 5
+
+        def has_ended(view: View) -> bool:
+            found = {_version_of(view, task.revision) for task in running_tasks(view, SERVICE)}
+            return found == {version} if promote else bool(found) and version not in found
+
+        yield from wait_for(cluster, lambda view: running_tasks(view, SERVICE), timeout_s=2.0)
+        yield from self._deploy([spec])
+        if (yield from wait_for(cluster, _has_running_canary)):
+            outcome = yield from self._end_canary(promote=promote)
+            if isinstance(outcome, control.Done) and (yield from wait_for(cluster, has_ended)):
+                cluster.stories.reach(STACK, "promoted" if promote else "aborted")
+
     def _draw_version(self, failure_rate: float) -> api.ServiceSpec:
         rng = self._rng
         spec = specs.new_spec(SERVICE)
@@ -58,12 +88,40 @@ class CanaryUser(StackUser):
         specs.draw_updates(rng, spec, rolls_back=True)
         return spec
 
-    def _end_canary(self) -> control.Steps:
+    def _end_canary(self, *, promote: bool) -> control.Steps:
         requests = (api.EndCanariesRequest(service=SERVICE), api.EndCanariesRequest(stack=STACK))
         request = self._rng.choice(requests)
-        request.promote = self._rng.random() < 0.5
+        request.promote = promote
 
         def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
-            return canaries.end(view, request, ids, now_ns, STACK)[0]
+            transaction = canaries.end(view, request, ids, now_ns, STACK)[0]
+            _check_ended(view, transaction, promote=promote)
+            return transaction
 
-        return (yield from self._write(build, "promotes" if request.promote else "aborts"))
+        checked = must_succeed(build, _has_running_canary)
+        return (yield from self._write(checked, "promotes" if promote else "aborts"))
+
+
+def _check_ended(view: View, transaction: api.Transaction, *, promote: bool) -> None:
+    """Raise Violation unless a promotion keeps the new version, and an abort restores the old."""
+    row = _service_in(view)
+    wanted = _version_of(view, row.revision if promote else row.stable_revision)
+    found = _version_of(view, row.revision)
+    for change in transaction.changes:
+        found = change.create.service_revision.spec.task.container.labels.get(STACK, found)
+        row = change.replace.service if change.replace.HasField("service") else row
+    if found != wanted or row.HasField("canary"):
+        raise Violation(HAS_EFFECT, f"the canary doesn't end with version {wanted}")
+
+
+def _service_in(view: View) -> api.Service:
+    return view.service_by_name(SERVICE) or api.Service()
+
+
+def _has_running_canary(view: View) -> bool:
+    return _service_in(view).canary.running_since_ns > 0
+
+
+def _version_of(view: View, revision: int) -> str:
+    spec = view.spec(_service_in(view).id, revision) or api.ServiceSpec()
+    return spec.task.container.labels.get(STACK, "")

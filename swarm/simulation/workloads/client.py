@@ -28,6 +28,8 @@ from swarm.simulation.world.containers import BROKEN_IMAGE, LONG_GRACE_S
 
 # Some clients get a one-second timeout, so that they give up without knowing a request's outcome.
 _TIMEOUTS_S = (1.0, 20.0, 20.0)
+# All clients share this rate. With a higher one, few changes finish before the next one comes.
+_ACTIONS_PER_S = 3.0
 _SERVICES_MAX = 4
 _REPLICAS_MAX = 5
 # At the end of a simulation, services are shrunk to these limits so that they fit on any cluster.
@@ -35,6 +37,8 @@ _REPLICAS_AT_REST = 2
 _RESERVING_MAX = 2
 # Clients compete for these service names, which causes name conflicts.
 _SHARED_NAMES = ("shared-1", "shared-2")
+# Random clients leave the services alone whose names start with this.
+RESERVED_PREFIX = "story-"
 # The order matters. For example, "jobs" removes the ports and health checks that a job can't have.
 _PARTS_OF_NEW_SPEC = (
     *("secrets", "ports", "health_checks", FLAPPING_HEALTH, "long_stops", "global_services"),
@@ -72,7 +76,7 @@ class Client:
         rng, loop = self._rng_of("actions"), self._cluster.loop
         actions = self._list_actions()
         while loop.now < until:
-            yield rng.expovariate(3.0)
+            yield rng.expovariate(_ACTIONS_PER_S / self._cluster.scenario.clients)
             if loop.now >= until:
                 return
             self._busy = True
@@ -173,7 +177,7 @@ class Client:
             {row[0]: row[3] for row in rows},
             {row[2].annotations.name: writer_of(row[2]) for row in rows},
         )
-        return [(row[0], row[1], row[2]) for row in rows if is_own(row[2])]
+        return [(row[0], row[1], row[2]) for row in rows if _is_shared(row[2])]
 
     def _create_random(self) -> control.Steps:
         name = f"web-{self.name}-{self._requests}"
@@ -185,8 +189,10 @@ class Client:
 
     def create_service(self, spec: api.ServiceSpec) -> control.Steps:
         intent = self._sign_spec(spec)
-        yield from self.write(
-            "creates", lambda view, ids, _: service.create(view, spec, ids, self.name), intent
+        return (
+            yield from self.write(
+                "creates", lambda view, ids, _: service.create(view, spec, ids, self.name), intent
+            )
         )
 
     def _update_service(
@@ -340,9 +346,9 @@ class Client:
         names = list(self._cluster.machines)
         yield from self.change_node(rng.choice(names), change)
 
-    def _bounce_node(self) -> control.Steps:
+    def _bounce_node(self, name: str = "", drained_s: float = 0.0) -> control.Steps:
         """Drain a node and activate it again, which leaves the services unevenly spread."""
-        name = self._rng_of("rebalancing").choice(list(self._cluster.machines))
+        name = name or self._rng_of("rebalancing").choice(list(self._cluster.machines))
         for availability in (api.NODE_AVAILABILITY_DRAIN, api.NODE_AVAILABILITY_ACTIVE):
 
             def change(
@@ -352,6 +358,7 @@ class Client:
                 spec.ClearField("drain")
 
             yield from self.change_node(name, change)
+            yield drained_s if availability == api.NODE_AVAILABILITY_DRAIN else 0.0
 
     def choose_some_volume(self) -> control.Steps:
         """Abandon a random volume, take that back, or choose it over the others of its name."""
@@ -385,10 +392,15 @@ class Client:
             yield 0.2
 
     def scale_named(self, name: str, replicas: int) -> control.Steps:
+        return self.update_named(name, lambda spec: with_replicas(spec, replicas))
+
+    def update_named(
+        self, name: str, change: Callable[[api.ServiceSpec], api.ServiceSpec]
+    ) -> control.Steps:
         found = yield from self._caller.read(_read_services)
         for service_id, version, spec, _ in found.answer if isinstance(found, control.Done) else ():
             if spec.annotations.name == name:
-                yield from self._replace_spec(service_id, version, with_replicas(spec, replicas))
+                yield from self._replace_spec(service_id, version, change(spec))
 
     def change_role(self, name: str, *, manager: bool) -> control.Steps:
         def change(spec: api.NodeSpec) -> None:
@@ -448,7 +460,7 @@ class Client:
             if not isinstance(stuck, control.Done):
                 continue
             if not surplus:
-                surplus = [(*row, False) for row in stuck.answer if is_own(row[2])]
+                surplus = [(*row, False) for row in stuck.answer if _is_shared(row[2])]
             if not surplus:
                 return
             for service_id, version, spec, goes in surplus:
@@ -491,6 +503,11 @@ class Client:
                 self._cluster.stories.reach("refusals", "refused again")
         return outcome
 
+    def insist(self, send: Callable[[], control.Steps]) -> control.Steps:
+        """Send a request until the cluster accepts or refuses it."""
+        while isinstance((yield from send()), control.NotKnown):
+            yield 0.2
+
     def _trace_step(self, *what: object) -> None:
         self._cluster.note(self.name, "client", *what)
 
@@ -502,6 +519,10 @@ class Client:
         specs.draw_updates(rng, spec, rolls_back="rollbacks" in self._switched_on)
         self._draw_parts(spec, _PARTS_OF_NEW_SPEC)
         return spec
+
+
+def _is_shared(spec: api.ServiceSpec) -> bool:
+    return is_own(spec) and not spec.annotations.name.startswith(RESERVED_PREFIX)
 
 
 def is_own(spec: api.ServiceSpec) -> bool:

@@ -13,6 +13,11 @@ from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.volumes import ORDERS
 from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.client import Client
+from swarm.simulation.workloads.pursuit import (
+    next_steps,
+    running_tasks,
+    wait_for,
+)
 from swarm.simulation.world import control
 from swarm.simulation.world.containers import Volume
 from swarm.simulation.world.loop import Signal, Wait
@@ -36,7 +41,7 @@ class DatabaseUser:
         self._name = "db-0"
 
     def run(self, until: float) -> control.Steps:
-        rng, client, loop = self._rng, self._client, self._cluster.loop
+        rng, client = self._rng, self._client
         actions = (
             self._deploy_again,
             self._deploy_again,
@@ -46,11 +51,22 @@ class DatabaseUser:
             client.choose_some_volume,
         )
         yield from client.create_service(_new_spec(self._name))
-        while loop.now < until:
+        for step in next_steps(self._cluster, "databases", rng, until):
             yield rng.uniform(0.5, 2.0)
-            yield from rng.choice(actions)()
+            yield from self._take_step(step) if step else rng.choice(actions)()
         while client.busy:
             yield 0.2
+
+    def _take_step(self, step: str) -> control.Steps:
+        tasks = yield from wait_for(self._cluster, lambda view: running_tasks(view, self._name), 3)
+        if tasks and step == "abandoned":
+            yield from self._client.scale_named(self._name, 0)
+            yield self._rng.uniform(0.5, 1.5)
+            yield from self._client.choose_volume(
+                ORDERS, [tasks[0].node_id], api.VOLUME_ACTION_ABANDON
+            )
+        if step == "abandoned" or step in self._cluster.stories.missing("databases"):
+            yield from self._deploy_again()
 
     def _deploy_again(self) -> control.Steps:
         removed = yield from self._client.remove_named(self._name)

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.containers import is_container, is_stopped
+from swarm.model.containers import is_container
 from swarm.model.modes import is_job
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants import CheckedCluster, releases
@@ -23,7 +23,6 @@ class Outcomes:
         self._mirror = cluster.invariants.mirror
         # Maps a service's id to the first of its tasks that ran.
         self._first_task_by_service_id: dict[str, api.Task] = {}
-        self._promoted: set[tuple[str, int]] = set()
 
     def record_steps(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
@@ -50,7 +49,11 @@ class Outcomes:
                 yield "releases", "failed", new.result.state == api.RELEASE_STATE_FAILED
             case _, api.Transfer(error="") as new if new.ended_at_ns:
                 workload = "stack_backups" if new.stack else "transfers"
-                yield workload, "restored", new.kind == api.TRANSFER_KIND_RESTORE
+                yield (
+                    workload,
+                    "undone" if new.kept_id else "restored",
+                    new.kind == api.TRANSFER_KIND_RESTORE,
+                )
                 yield workload, "moved", new.kind == api.TRANSFER_KIND_MOVE
                 yield workload, "copied", new.kind == api.TRANSFER_KIND_COPY
             case _, api.VolumeRecord() as new:
@@ -95,7 +98,7 @@ class Outcomes:
         if service is None:
             yield "removals", "removed", is_own(spec)
         elif is_container(spec):
-            yield "containers", "stopped", is_stopped(self._mirror.spec_of(service))
+            yield "containers", "stopped", task.HasField("stop")
         elif is_own(spec):
             has_completed = is_job(spec) and task.status.state == api.TASK_STATE_COMPLETE
             first = self._first_task_by_service_id.get(task.service_id, task)
@@ -106,19 +109,7 @@ class Outcomes:
 
     def _read_service(self, old: api.Service, new: api.Service) -> _Signs:
         state = new.update.state
-        if old.canary.running_since_ns:
-            yield "canaries", "canary ran", True
-            if not new.HasField("canary"):
-                self._promoted.add((new.id, old.task_revision))
-                yield (
-                    "canaries",
-                    "aborted",
-                    new.task_revision != old.task_revision
-                    and not new.update.reason
-                    and state == api.UPDATE_STATE_ROLLBACK_STARTED,
-                )
-        if state == api.UPDATE_STATE_COMPLETED:
-            yield "canaries", "promoted", (new.id, new.task_revision) in self._promoted
+        yield "canaries", "canary ran", new.canary.running_since_ns
         if is_own(self._mirror.spec_of(new)):
             yield "updates", "updated", state == api.UPDATE_STATE_COMPLETED
             yield "rollbacks", "update failed", new.update.failures or new.update.reason

@@ -4,15 +4,24 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import stack_rollback
+from swarm.manager.core.validate import releases, stack_rollback
+from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.releases import MIGRATION, STACK, release_of
+from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import specs
+from swarm.simulation.workloads.pursuit import (
+    HAS_EFFECT,
+    must_succeed,
+    next_steps,
+    running_tasks,
+    wait_for,
+)
 from swarm.simulation.workloads.stack_user import StackUser
 from swarm.simulation.world import control
 from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.containers import BROKEN_IMAGE, JOB_IMAGE
 
-_WEB = f"{STACK}_web"
+_WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
 
 
 class ReleaseUser(StackUser):
@@ -24,23 +33,55 @@ class ReleaseUser(StackUser):
         self._releases: list[list[api.ServiceSpec]] = []
 
     def run(self, until: float) -> control.Steps:
-        rng, loop = self._rng, self._cluster.loop
-        while loop.now < until:
-            if self._releases and rng.random() < 0.4:
-                services = rng.choice(self._releases[-2:])
-                services[-1].replicated.replicas = rng.randint(0, 3)
+        for step in next_steps(self._cluster, STACK, self._rng, until):
+            if step == "deployed":
+                yield from self._deploy_release(self._draw_release(failure_rate=0.0))
+                yield from self._await_result()
+            elif step:
+                yield from self._survive_bad_release()
             else:
-                services = self._draw_release(failure_rate=0.3)
-            yield from self._deploy_release(services)
-            yield rng.expovariate(0.7)
-            if rng.random() < 0.3:
-                yield from self._roll_back()
-                yield rng.expovariate(0.7)
+                yield from self._act_randomly()
         while self._caller.has_open_write:
             yield 0.2
         services = self._draw_release(failure_rate=0.0)
         while not isinstance((yield from self._deploy_release(services)), control.Done):
             yield 0.5
+
+    def _survive_bad_release(self) -> control.Steps:
+        services = self._draw_release(failure_rate=0.1)
+        self._rng.choice(services).task.container.image = BROKEN_IMAGE
+        yield from self._deploy_release(services)
+        yield from self._await_result()
+        yield from self._roll_back()
+        yield from self._await_result()
+
+    def _act_randomly(self) -> control.Steps:
+        rng = self._rng
+        if self._releases and rng.random() < 0.4:
+            services = rng.choice(self._releases[-2:])
+            services[-1].replicated.replicas = rng.randint(0, 3)
+        else:
+            services = self._draw_release(failure_rate=0.3)
+        yield from self._deploy_release(services)
+        yield rng.expovariate(0.7)
+        if rng.random() < 0.3:
+            yield from self._roll_back(to=rng.choice((0, rng.randint(1, len(self._releases)))))
+            yield rng.expovariate(0.7)
+
+    def _await_result(self) -> control.Steps:
+        """Watch `stack history` until the newest release has succeeded or failed."""
+
+        def has_result(view: View) -> bool:
+            leader = self._cluster.leader()
+            if leader is None or not view.releases_of(STACK):
+                return True
+            *_, newest = releases.history(view, STACK, leader.now_ns())
+            if newest.release.result.state == api.RELEASE_STATE_SUCCEEDED:
+                _check_running(view, newest.release)
+            return newest.release.result.state != api.RELEASE_STATE_IN_PROGRESS
+
+        yield from wait_for(self._cluster, has_result, timeout_s=8.0)
+        yield self._rng.uniform(0.1, 0.5)
 
     def _draw_release(self, failure_rate: float) -> list[api.ServiceSpec]:
         rng = self._rng
@@ -48,34 +89,52 @@ class ReleaseUser(StackUser):
         migration.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
         if self._is_job:
             migration.replicated_job.total_completions = 1
-        else:
-            migration.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
         web = self._draw_spec(_WEB, "image:0", failure_rate)
         web.replicated.replicas = rng.randint(1, 3)
         web.depends_on.add(service_name=MIGRATION, condition=api.DEPENDENCY_CONDITION_COMPLETED)
         if failure_rate:
             specs.draw_updates(rng, web, rolls_back=True)
             migration.update.failure_action = rng.choice(api.UpdateFailureAction.values())
-        else:
-            web.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
         if self._is_job:
             migration.ClearField("update")
-        self._releases.append([migration, web])
-        return [migration, web]
+        # Each release has its own content of the secret, and only some have a worker.
+        web.task.container.secrets.add(secret_name=f"{STACK}_key").file.name = release_of(web)
+        workers = [self._draw_spec(_WORKER, "image:0", 0.0)] if rng.random() < 0.3 else []
+        self._releases.append([migration, *workers, web])
+        return self._releases[-1]
 
     def _draw_spec(self, name: str, image: str, failure_rate: float) -> api.ServiceSpec:
         spec = specs.new_spec(name, BROKEN_IMAGE if self._rng.random() < failure_rate else image)
         spec.task.container.labels[STACK] = str(len(self._releases) + 1)
+        spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
+        spec.update.monitor_ns = NS_PER_SECOND // 2
         specs.draw_restart_delay(self._rng, spec)
         return spec
 
     def _deploy_release(self, services: list[api.ServiceSpec]) -> control.Steps:
         return self._deploy(services, release_of(services[0]))
 
-    def _roll_back(self) -> control.Steps:
-        request = api.RollbackStackRequest(name=STACK)
+    def _roll_back(self, to: int = 0) -> control.Steps:
+        request = api.RollbackStackRequest(name=STACK, to=to)
 
         def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
             return stack_rollback.rollback(view, request, ids, now_ns, STACK)[0]
 
-        return (yield from self._write(build, "rolls back"))
+        def has_target(view: View) -> bool:
+            kept = view.releases_of(STACK)
+            if to:
+                return any(one.number == to for one in kept)
+            return any(one.result.state == api.RELEASE_STATE_SUCCEEDED for one in kept[:-1])
+
+        return (yield from self._write(must_succeed(build, has_target), "rolls back"))
+
+
+def _check_running(view: View, release: api.Release) -> None:
+    """Raise Violation unless the stack runs a release that has succeeded, or its original."""
+    originals = (one for one in view.releases_of(STACK) if one.number == release.rollback_to)
+    for entry in next(originals, release).services:
+        wanted = view.spec(entry.service_id, entry.revision) or api.ServiceSpec()
+        for task in running_tasks(view, entry.name) if wanted.depends_on else ():
+            found = release_of(view.spec(task.service_id, task.revision) or api.ServiceSpec())
+            if found != release_of(wanted) and wanted.replicated.replicas:
+                raise Violation(HAS_EFFECT, f"{entry.name} runs version {found} in {release.id}")

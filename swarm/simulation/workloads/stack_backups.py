@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import backup_targets, objects, resolve, transfers
 from swarm.manager.core.validate.stack_backups import find_origins, new_stack_backup
-from swarm.manager.core.validate.stack_restores import new_stack_restore
+from swarm.manager.core.validate.stack_restores import new_stack_restore, new_stack_undo
 from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
 from swarm.simulation.invariants import CheckedCluster
+from swarm.simulation.violation import Violation
 from swarm.simulation.workloads.client import Client
-from swarm.simulation.workloads.transfers import new_volume_spec
+from swarm.simulation.workloads.pursuit import (
+    HAS_EFFECT,
+    must_succeed,
+    next_steps,
+    running_tasks,
+    wait_for,
+)
+from swarm.simulation.workloads.transfers import is_undisturbed, new_volume_spec
 from swarm.simulation.world import control
 
 # This number names the user's client. No other client has it.
 _CLIENT = 93
 STACK, _TARGET = "blog", "vault"
+_VOLUMES = ["blog_data", "blog_files1", "blog_files2"]
 
 
 class StackOwner:
@@ -30,7 +41,13 @@ class StackOwner:
     def run(self, until: float) -> control.Steps:
         rng, client = self._rng, self._client
         yield from self.set_up(rng.choice(["manual", "*/7 * * * * *"]))
-        while self._cluster.loop.now < until:
+        action_by_step = {"backed up": self.back_up, "restored": self.restore, "undone": self._undo}
+        for step in next_steps(self._cluster, "stack_backups", rng, until):
+            if step:
+                yield from wait_for(self._cluster, _is_running, timeout_s=2.0)
+                yield from action_by_step[step]()
+                yield from wait_for(self._cluster, _is_free)
+                continue
             yield rng.uniform(0.5, 2.5)
             has_backups = bool(self._cluster.repositories.history)
             actions = [self.back_up, *([self.restore] * 2 + [self._cancel] if has_backups else ())]
@@ -38,8 +55,7 @@ class StackOwner:
         while client.busy:
             yield 0.2
         # Scheduled backups must end, or the cluster would never come to rest.
-        while isinstance((yield from client.write("ends backups", _end_backups)), control.NotKnown):
-            yield 0.2
+        yield from client.insist(lambda: client.write("ends backups", _end_backups))
 
     def set_up(self, schedule: str) -> control.Steps:
         request = api.CreateBackupTargetRequest(
@@ -49,18 +65,23 @@ class StackOwner:
         def add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
             return objects.create(backup_targets.new_target(view, request, ids.new()), STACK)
 
-        yield from self._client.write("adds a default target", add_target)
+        client = self._client
+        yield from client.insist(lambda: client.write("adds a default target", add_target))
         for name, volume, replicas in (("db", "data", 1), ("web", "files{{.Task.Slot}}", 2)):
             spec = new_volume_spec(f"{STACK}_{name}", f"{STACK}_{volume}", read_only=False)
             spec.annotations.labels[STACK_LABEL], spec.replicated.replicas = STACK, replicas
-            yield from self._client.create_service(spec)
+            yield from client.insist(lambda spec=spec: client.create_service(copy_with(spec)))
 
     def back_up(self) -> control.Steps:
         request = api.CreateTransferRequest(stack=STACK)
-        yield from self._client.write(
-            "backs up the stack",
-            lambda view, ids, _: objects.create_all(new_stack_backup(view, request, ids), STACK),
-        )
+
+        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+            rows = new_stack_backup(view, request, ids)
+            if _is_ready(view):
+                _check_covers(rows)
+            return objects.create_all(rows, STACK)
+
+        yield from self._client.write("backs up the stack", must_succeed(build, _is_ready))
 
     def restore(self) -> control.Steps:
         request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=STACK)
@@ -71,9 +92,34 @@ class StackOwner:
                 origin: [one.backup for one in list_snapshots(_TARGET, origin.repository)]
                 for origin in find_origins(view, STACK, _TARGET)
             }
-            return objects.create_all(new_stack_restore(view, request, ids, found), STACK)
+            rows = new_stack_restore(view, request, ids, found)
+            [set_id, *others] = sorted({row.backup.part.set_id for row in rows})
+            if others or not self._cluster.repositories.is_whole(set_id):
+                raise Violation(HAS_EFFECT, f"the restore takes the incomplete backup {set_id}")
+            if _can_restore(view):
+                _check_covers(rows)
+                if {set_id} != _list_whole_ids(view):
+                    raise Violation(HAS_EFFECT, f"backup {set_id} isn't the latest whole one")
+            return objects.create_all(rows, STACK)
 
-        yield from self._client.write("restores the stack", build)
+        yield from self._client.write("restores the stack", must_succeed(build, _can_restore))
+
+    def _undo(self) -> control.Steps:
+        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=STACK, undo=True)
+
+        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+            kept = [
+                api.KeptFolder(id=key, volumes=volumes, node_id=name)
+                for name, machine in self._cluster.machines.items()
+                for key, volumes in machine.agent.steps.replaced.items()
+                if volumes
+            ]
+            return objects.create_all(new_stack_undo(view, request, ids, kept), STACK)
+
+        if isinstance(
+            (yield from self._client.write("undoes the restore", build)), control.Refused
+        ):
+            yield from self.restore()
 
     def _cancel(self) -> control.Steps:
         yield from self._rng.choice([self.back_up, self.restore])()
@@ -84,6 +130,32 @@ class StackOwner:
             yield from self._client.write(
                 "cancels", lambda view, _ids, _ns: transfers.cancel(view, key, STACK)
             )
+
+
+def _check_covers(rows: Sequence[api.Transfer]) -> None:
+    if (names := sorted(name for row in rows for name in row.volumes)) != _VOLUMES:
+        raise Violation(HAS_EFFECT, f"a transfer of the whole stack has the volumes {names}")
+
+
+def _is_running(view: View) -> bool:
+    return [len(running_tasks(view, f"{STACK}_{name}")) for name in ("db", "web")] == [1, 2]
+
+
+def _is_free(view: View) -> bool:
+    return all(row.ended_at_ns for row in view.rows(api.Transfer) if {*row.volumes} & {*_VOLUMES})
+
+
+def _is_ready(view: View) -> bool:
+    return _is_running(view) and _is_free(view) and is_undisturbed(view, STACK)
+
+
+def _list_whole_ids(view: View) -> set[str]:
+    return {row.backup.whole_set_id for row in view.rows(api.VolumeRecord) if row.name in _VOLUMES}
+
+
+def _can_restore(view: View) -> bool:
+    ids = _list_whole_ids(view)
+    return _is_ready(view) and len(ids) == 1 and all(ids)
 
 
 def _end_backups(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:

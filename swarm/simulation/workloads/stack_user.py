@@ -2,7 +2,11 @@
 
 from swarm import api
 from swarm.manager.core.validate import stack
+from swarm.simulation.workloads.pursuit import (
+    must_succeed,
+)
 from swarm.simulation.world import control
+from swarm.simulation.world.agent_checks import SECRET_MARK
 from swarm.simulation.world.cluster import Cluster
 
 _TIMEOUT_S = 5.0
@@ -17,9 +21,14 @@ class StackUser:
         self._requests = 0
 
     def _deploy(self, services: list[api.ServiceSpec], *words: str) -> control.Steps:
-        request = api.DeployStackRequest(name=self._name, services=services)
+        request = api.DeployStackRequest(name=self._name, services=services, prune=True)
+        for used in (one for spec in services for one in spec.task.container.secrets):
+            secret = request.secrets.add(data=SECRET_MARK + used.file.name.encode())
+            secret.annotations.name = used.secret_name
         return self._write(
-            lambda view, ids, now_ns: stack.deploy(view, request, ids, now_ns, self._name)[0],
+            must_succeed(
+                lambda view, ids, now_ns: stack.deploy(view, request, ids, now_ns, self._name)[0]
+            ),
             "deploys",
             *words,
         )

@@ -13,6 +13,9 @@ from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import in_progress
 from swarm.simulation.invariants import CheckedCluster
+from swarm.simulation.workloads.pursuit import (
+    next_steps,
+)
 from swarm.simulation.world import control
 from swarm.simulation.world.containers import BROKEN_IMAGE
 from swarm.simulation.world.manager_host import ManagerHost
@@ -20,6 +23,7 @@ from swarm.simulation.world.manager_host import ManagerHost
 _NAME = "docker"
 _TIMEOUT_S = 5.0
 _VERBS = ("start", "start", "restart", "stop", "SIGKILL", "SIGTERM")
+_VERB_BY_STEP = {"ran": "start", "stopped": "stop", "ran again": "start"}
 _CONTAINERS = ("app-1", "app-2", "app-3")
 # Containers compete for this port, so that one can start only while the others are stopped.
 _PORT = api.PortConfig(target_port=80, published_port=8000)
@@ -36,14 +40,15 @@ class ContainerUser:
         self._caller = control.Caller(cluster, _NAME, self._rng, _TIMEOUT_S)
 
     def run(self, until: float) -> control.Steps:
-        rng, loop = self._rng, self._cluster.loop
-        while loop.now < until:
+        rng, mirror = self._rng, self._cluster.invariants.mirror
+        for step in next_steps(self._cluster, "containers", rng, until):
             name = rng.choice(_CONTAINERS)
-            known = self._cluster.invariants.mirror.services.values()
-            verb = rng.choice(_VERBS) if any(row.name == name for row in known) else "create"
+            verb = _VERB_BY_STEP.get(step) or rng.choice(_VERBS)
+            if all(row.name != name for row in mirror.services.values()):
+                verb = "create"
             # A client that is killed doesn't wait for the answer, and never tries again.
             yield from self.send_request(name, verb, timeout_s=rng.choice((0.001, _TIMEOUT_S)))
-            yield rng.expovariate(3.0)
+            yield rng.expovariate(1.5 if step else 3.0)
         while self._caller.has_open_write:
             yield 0.2
 

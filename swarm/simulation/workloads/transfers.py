@@ -13,8 +13,15 @@ from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.transfers import has_ended
 from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.volumes import ORDERS
+from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.client import Client
+from swarm.simulation.workloads.pursuit import (
+    HAS_EFFECT,
+    must_succeed,
+    next_steps,
+    wait_for,
+)
 from swarm.simulation.world import control
 
 # This number names the user's client. No other client has it.
@@ -29,25 +36,35 @@ class TransferUser:
         self._cluster = cluster
         self._rng = cluster.streams.of("transfers")
         self._client = Client(cluster, _CLIENT)
+        self.changes_nodes = False
 
     def run(self, until: float) -> control.Steps:
         rng, client = self._rng, self._client
         actions = [self._move, self._restore] * 2
         actions += [self._back_up, self._cancel, self._drain, self._copy]
-        yield from client.write("adds a target", _add_target)
-        yield from client.create_service(_new_ledger(schedule="*/4 * * * * *"))
+        action_by_step = {
+            "backed up": self._back_up,
+            "restored": self._restore,
+            "moved": self._move,
+            "copied": self._copy,
+        }
+        yield from client.insist(lambda: client.write("adds a target", _add_target))
+        yield from client.insist(lambda: client.create_service(_new_ledger("*/6 * * * * *")))
         yield from client.create_service(new_volume_spec(_READER, "ledger-log", read_only=True))
-        while self._cluster.loop.now < until:
-            yield rng.uniform(0.2, 1.5)
+        for step in next_steps(self._cluster, "transfers", rng, until):
+            if step:
+                if record := (yield from wait_for(self._cluster, _find_ledger, timeout_s=2.0)):
+                    yield from action_by_step[step](record)
+                    yield from wait_for(self._cluster, _is_ledger_free)
+                continue
             leader = self._cluster.leader()
-            rows = list(leader.store.rows(api.VolumeRecord)) if leader is not None else []
-            if rows:
+            if rows := list(leader.store.rows(api.VolumeRecord)) if leader is not None else []:
                 yield from rng.choice(actions)(rng.choice(rows))
+            yield rng.uniform(0.2, 1.5)
         while client.busy:
             yield 0.2
         # Scheduled backups must end, or the cluster would never come to rest.
-        while isinstance((yield from client.write("ends backups", _end_backups)), control.NotKnown):
-            yield 0.2
+        yield from client.insist(lambda: client.write("ends backups", _end_backups))
 
     def _move(self, record: api.VolumeRecord) -> control.Steps:
         to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
@@ -60,8 +77,18 @@ class TransferUser:
         def build(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
             target, name = transfers.Subject(view, request.volume, request.node).find_origin("")
             found = self._cluster.repositories.list_snapshots(target.name, name)
-            return transfers.new_restore(view, request, key, [one.backup for one in found])
+            request.backup_id = found[0].backup.id if found and takes_oldest else ""
+            row = transfers.new_restore(view, request, key, [one.backup for one in found])
+            present = view.get(api.VolumeRecord, record.id) or api.VolumeRecord()
+            latest_id = (
+                present.backup.last.id if found[-1].backup.id == present.backup.last.id else ""
+            )
+            wanted_id = request.backup_id or ("" if present.abandoned else latest_id)
+            if wanted_id not in ("", row.backup.id):
+                raise Violation(HAS_EFFECT, f"{record.id} gets {row.backup.id}, not {wanted_id}")
+            return row
 
+        takes_oldest = self._rng.random() < 0.3
         if not record.backup.HasField("last"):
             yield from self._back_up(record)
             yield 2.0
@@ -92,9 +119,26 @@ class TransferUser:
         request = api.CreateTransferRequest(
             kind=kind, volume=record.name, node=record.node_id, to_node=to_node
         )
+
+        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+            row = new_row(view, request, ids.new())
+            if to_node not in ("", row.to_node_id):
+                raise Violation(HAS_EFFECT, f"{record.id} goes to {row.to_node_id}, not {to_node}")
+            return objects.create(row, _LEDGER)
+
+        def is_valid(view: View) -> bool:
+            is_idle = record == _find_ledger(view) and _is_ledger_free(view)
+            is_in_place = kind == api.TRANSFER_KIND_RESTORE and not to_node
+            can_restore = is_in_place and record.backup.HasField("last")
+            return (
+                (can_restore or kind == api.TRANSFER_KIND_BACKUP)
+                and is_idle
+                and is_undisturbed(view, _LEDGER)
+            )
+
         yield from self._client.write(
             f"{api.TransferKind.Name(kind).rpartition('_')[2].lower()}s {record.name}",
-            lambda view, ids, _: objects.create(new_row(view, request, ids.new()), _LEDGER),
+            must_succeed(build, is_valid),
         )
 
     def _cancel(self, record: api.VolumeRecord) -> control.Steps:
@@ -118,9 +162,37 @@ class TransferUser:
         def activate(spec: api.NodeSpec) -> None:
             spec.availability = api.NODE_AVAILABILITY_ACTIVE
 
+        self.changes_nodes = True
         yield from self._client.change_node(record.node_id, drain)
         yield self._rng.uniform(1.0, 4.0)
         yield from self._client.change_node(record.node_id, activate)
+        while self._client.busy:
+            yield 0.2
+        self.changes_nodes = False
+
+
+def is_undisturbed(view: View, prefix: str) -> bool:
+    """Return True if nothing excuses a refused transfer of the volumes with this prefix."""
+    rows = [
+        row
+        for row in view.rows(api.VolumeRecord)
+        if (row.service_name or row.name).startswith(prefix)
+    ]
+    return (
+        not view.incarnation
+        and all(row.created and not row.abandoned and view.node(row.node_id) for row in rows)
+        and all(node.status.state == api.NODE_STATE_READY for node in view.nodes())
+        and not any(row.HasField("quarantine") for row in view.services())
+    )
+
+
+def _find_ledger(view: View) -> api.VolumeRecord | None:
+    rows = (row for row in view.rows(api.VolumeRecord) if row.name == "ledger-data")
+    return next((row for row in rows if row.created and not row.abandoned), None)
+
+
+def _is_ledger_free(view: View) -> bool:
+    return all(row.ended_at_ns for row in view.rows(api.Transfer) if "ledger-log" in row.volumes)
 
 
 def _add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
