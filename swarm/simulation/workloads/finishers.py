@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.store import StoreChange
+from swarm.manager.core.store import Ids, StoreChange, View
+from swarm.manager.core.validate import networks, resolve
 from swarm.model import settings
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_SECOND
@@ -13,12 +14,14 @@ from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import specs, volume_removal
 from swarm.simulation.workloads.client import RESERVED_PREFIX, Client
+from swarm.simulation.workloads.inspections import inspect_cluster
 from swarm.simulation.workloads.pursuit import HAS_EFFECT, OVERTIME_S, running_tasks, wait_for
 from swarm.simulation.world import control
 from swarm.simulation.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 
 # The clients of these users are numbered from here.
 _FIRST_CLIENT = 100
+_DRAWS_MAX = 10
 CLIENT_WORKLOADS = (
     *("scaling", "updates", "rollbacks", "removals", "global_services", "jobs", "schedules"),
     *("runs", "volumes", "secrets", "ports", "placement", "reservations", "health_checks"),
@@ -47,12 +50,14 @@ class Finisher(Client):
         yield until * self._rng.uniform(0.5, 0.9)
         while self._missing and self._cluster.loop.now < until + OVERTIME_S:
             self._service_name = f"{RESERVED_PREFIX}{self._cluster.new_number()}"
-            if self._workload in ("refusals", "inspections"):
-                yield from self._list_actions()[0](("", 0, api.ServiceSpec()))
+            if self._workload == "refusals":
+                yield from self._send_doomed()
+            elif self._workload == "inspections":
+                yield from inspect_cluster(self._cluster.leader(), self._rng)
             elif self._workload == "secrets" and "ran" not in self._missing:
                 yield from self._change_files()
-            elif self._workload == "networks" and "ran" not in self._missing:
-                yield from self._change_networks()
+            elif self._workload == "networks":
+                yield from self._try_network()
             else:
                 yield from self._try_service()
             yield 0.3
@@ -63,13 +68,25 @@ class Finisher(Client):
     def _try_service(self) -> control.Steps:
         if self._workload == "secrets":
             yield from self._change_files()
-        elif self._workload == "networks":
-            yield from self._change_networks()
         spec = self._draw_spec()
         outcome = yield from self.create_service(copy_with(spec))
         if isinstance(outcome, control.Done) and (tasks := (yield from self._await_tasks())):
             yield from self._use_service(spec, tasks[0])
         yield from self._remove_own()
+
+    def _try_network(self) -> control.Steps:
+        spec = api.NetworkSpec(annotations=api.Annotations(name=self._service_name))
+
+        def remove(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
+            row = resolve.find_object(view, api.Network, spec.annotations.name)
+            return networks.remove(view, row.id, self.name)
+
+        yield from self.write(
+            "creates a network", lambda view, ids, _: networks.create(view, spec, ids, self.name)
+        )
+        yield from self._try_service()
+        yield self._rng.uniform(0.0, 1.5)
+        yield from self.write("removes a network", remove, removes=True)
 
     def _draw_spec(self) -> api.ServiceSpec:
         rng, spec = self._rng, specs.new_spec(self._service_name)
@@ -88,14 +105,22 @@ class Finisher(Client):
                 spec.replicated.replicas = len(self._cluster.machines)
                 labels[settings.REBALANCE.label] = "true"
             case "autoscaling":
-                spec.replicated.replicas = 1 if "scaled up" in self._missing else 3
-                labels[settings.AUTOSCALE_CPU.label] = labels[settings.AUTOSCALE_MIN.label] = "1"
-                labels[settings.AUTOSCALE_MAX.label] = "3"
+                labels[settings.AUTOSCALE_CPU.label], labels[settings.AUTOSCALE_MAX.label] = (
+                    "1",
+                    "4",
+                )
+                labels[settings.AUTOSCALE_MIN.label] = "1" if "scaled up" in self._missing else "4"
                 labels[settings.AUTOSCALE_DOWN_AFTER.label] = "0"
+            case "networks":
+                spec.task.networks.add(network_id=self._service_name)
             case "runs":
                 specs.draw_run(rng, spec)
             case _:
-                self._draw_parts(spec, [self._workload])
+                # A draw often leaves its part out.
+                plain = copy_with(spec)
+                for _ in range(_DRAWS_MAX):
+                    if spec == plain:
+                        self._draw_parts(spec, [self._workload])
         return spec
 
     def _use_service(self, spec: api.ServiceSpec, task: api.Task) -> control.Steps:
@@ -120,7 +145,9 @@ class Finisher(Client):
                 yield from self._remove_own()
             case "volumes":
                 return (yield from self._use_anonymous_volume(spec, task))
-            case "runs" | "schedules" | "autoscaling":
+            case "autoscaling":
+                yield from self.update_named(self._service_name, _lower_minimum)
+            case "runs" | "schedules":
                 pass
             case _:
                 return None
@@ -178,3 +205,9 @@ class Finisher(Client):
 
     def _await_step(self, step: str) -> control.Steps:
         return wait_for(self._cluster, lambda _: step not in self._missing)
+
+
+def _lower_minimum(spec: api.ServiceSpec) -> api.ServiceSpec:
+    changed = copy_with(spec)
+    changed.annotations.labels[settings.AUTOSCALE_MIN.label] = "1"
+    return changed

@@ -42,11 +42,16 @@ class StackOwner:
         rng, client = self._rng, self._client
         yield from self.set_up(rng.choice(["manual", "*/7 * * * * *"]))
         action_by_step = {"backed up": self.back_up, "restored": self.restore, "undone": self._undo}
+        missing = self._cluster.stories.missing("stack_backups")
         for step in next_steps(self._cluster, "stack_backups", rng, until):
             if step:
                 yield from wait_for(self._cluster, _is_running, timeout_s=2.0)
                 yield from action_by_step[step]()
-                yield from wait_for(self._cluster, _is_free)
+                yield from wait_for(
+                    self._cluster,
+                    lambda view, step=step: step not in missing or _is_free(view),
+                    timeout_s=12.0,
+                )
                 continue
             yield rng.uniform(0.5, 2.5)
             has_backups = bool(self._cluster.repositories.history)

@@ -179,7 +179,7 @@ def is_undisturbed(view: View, prefix: str) -> bool:
         if (row.service_name or row.name).startswith(prefix)
     ]
     return (
-        not view.incarnation
+        view.incarnation == 1
         and all(row.created and not row.abandoned and view.node(row.node_id) for row in rows)
         and all(node.status.state == api.NODE_STATE_READY for node in view.nodes())
         and not any(row.HasField("quarantine") for row in view.services())
