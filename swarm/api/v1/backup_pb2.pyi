@@ -396,7 +396,7 @@ class BackupStatus(_message.Message):
     incarnation: _builtins.int
     """The cluster's incarnation at `last`. A restored cluster continues no series."""
     first_at_ns: _builtins.int
-    """The time of the first backup. Earlier backups are of other data. It is 0 once `last` is of
+    """The time of the first attempt. Earlier backups are of other data. It is 0 once `last` is of
     data that a user has restored.
     """
     damage: _builtins.str

@@ -29,6 +29,9 @@ def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int
     draft.replace(_ended(transfer, now_ns, error=error))
     for status in _edit_statuses(draft, transfer) if is_backup(transfer) else ():
         status.attempted_at_ns = now_ns
+        if not status.HasField("last"):
+            # The attempt may have left a snapshot, which must not be taken for lost data.
+            status.first_at_ns = status.first_at_ns or transfer.meta.created_at_ns
         if not transfer.cancelled:
             status.error = error
         if transfer.damage:
@@ -58,7 +61,8 @@ def record_backup(
     draft.replace(ended)
     for status in _edit_statuses(draft, transfer):
         if not status.series:  # The volume is new, or was restored.
-            status.first_at_ns = 0 if status.HasField("last") else backup.taken_at_ns
+            first_at_ns = status.first_at_ns or backup.taken_at_ns
+            status.first_at_ns = 0 if status.HasField("last") else first_at_ns
         _set_last(draft, status, ended)
         status.series, status.incarnation = backup.series, draft.incarnation
         status.attempted_at_ns, status.error, status.warning = now_ns, "", warning

@@ -374,7 +374,7 @@ def check_not_emptied(
     status = subject.status
     others = (one for one in found if one.series != status.last.series and subject.source_in(one))
     earlier = [one for one in others if one.taken_at_ns < status.first_at_ns]
-    if earlier and not subject.has_siblings:
+    if earlier and status.HasField("last") and not subject.has_siblings:
         raise listing.ask(
             f"The {subject.description} has started empty after an earlier one was lost. The last "
             f"backup of the lost data is {truncate_id(earlier[-1].id)}, and the latest is "

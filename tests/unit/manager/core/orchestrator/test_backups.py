@@ -310,6 +310,39 @@ def test_other_volumes_in_a_group_begin_a_new_series(blog) -> None:
         blog.begin_restore()
 
 
+def fail_after_upload(blog: Blog) -> None:
+    blog.begin_backup()
+    blog.work(skip=has_action("back_up"))
+    blog.work(error="connection reset")
+    blog.pass_time(1)
+
+
+def test_failed_first_backup_isnt_taken_for_lost_data(blog) -> None:
+    fail_after_upload(blog)
+    fail_after_upload(blog)
+    latest = blog.back_up()
+    assert row_of(blog, blog.begin_restore()[0]).backup.part.set_id == latest
+
+
+def test_failed_backup_of_empty_volume_hides_no_loss(blog) -> None:
+    blog.back_up()
+    blog.propose(lambda draft: draft.replace(records.as_empty(blog.record())))
+    blog.propose(lambda draft: draft.replace(copy_with(blog.record(), created=True)))
+    fail_after_upload(blog)
+    blog.back_up()
+    with pytest.raises(InvalidRequest, match="g_data has started empty"):
+        blog.begin_restore()
+
+
+def test_restore_after_only_failed_backups_asks_nothing(blog) -> None:
+    good = blog.back_up()
+    blog.propose(lambda draft: draft.replace(records.as_empty(blog.record())))
+    blog.propose(lambda draft: draft.replace(copy_with(blog.record(), created=True)))
+    blog.begin_backup()
+    blog.work(error="no route to host")
+    assert row_of(blog, blog.begin_restore()[0]).backup.part.set_id == good
+
+
 def test_empty_backup_stays_in_doubt_until_the_next_backup(blog) -> None:
     good = blog.back_up()
     blog.propose(lambda draft: draft.replace(records.as_empty(blog.record())))
