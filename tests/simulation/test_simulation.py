@@ -6,7 +6,7 @@ import pytest
 
 from swarm.simulation import runner
 from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario, draw_scenario
-from swarm.simulation.simulation import simulate
+from swarm.simulation.simulation import Result, simulate
 from tests.support.simulator import GATE_SEEDS, check_seed_passes, run_simulator
 
 
@@ -15,13 +15,26 @@ def test_seed_passes(seed: int) -> None:
     check_seed_passes(seed)
 
 
-@pytest.mark.parametrize("seed", range(10))
-def test_cluster_without_faults_fulfills_requests(seed: int) -> None:
-    workloads = draw_scenario(seed).workloads | {"updates"}
-    result = simulate(draw_scenario(seed, faults=(), workloads=workloads))
-    assert not result.failed, f"{result.invariant}: {result.detail}"
-    assert result.operations["writes"] > 5
-    assert result.operations["unknown"] == 0
+def test_clusters_without_faults_complete_the_stories() -> None:
+    results = []
+    for seed in range(10):
+        workloads = draw_scenario(seed).workloads | {"updates"}
+        result = simulate(draw_scenario(seed, faults=(), workloads=workloads))
+        assert not result.failed, f"seed {seed}: {result.invariant}: {result.detail}"
+        assert result.operations["writes"] > 5
+        assert result.operations["unknown"] == 0
+        results.append(result)
+    for name in WORKLOADS:
+        missed = [one.missed_steps[name] for one in results if name in one.missed_steps]
+        assert 2 * missed.count([]) >= len(missed) > 0, f"the seeds of {name} miss {missed}"
+
+
+def test_report_names_the_step_that_is_missed_most() -> None:
+    missed = ([], ["moved", "copied"], ["copied"])
+    results = [Result(0, missed_steps={"transfers": steps}) for steps in missed]
+    assert list(runner.describe_stories(results)) == [
+        'transfers: the story was complete in 1 of 3 seeds, and 2 missed "copied"'
+    ]
 
 
 @pytest.mark.parametrize("fault", ["bridge", "deaf_leader", "leader_disk_stall"])

@@ -25,7 +25,7 @@ _DRAWS_MAX = 10
 CLIENT_WORKLOADS = (
     *("scaling", "updates", "rollbacks", "removals", "global_services", "jobs", "schedules"),
     *("runs", "volumes", "secrets", "ports", "placement", "reservations", "health_checks"),
-    *("drains", "refusals", "inspections", "networks", "rebalancing", "autoscaling"),
+    *("drains", "refusals", "inspections", "networks", "long_stops", "rebalancing", "autoscaling"),
 )
 # The last changes of the nodes must wait for the users of these workloads.
 _CHANGING_NODES = ("drains", "rebalancing")
@@ -47,7 +47,7 @@ class Finisher(Client):
             cluster.invariants.watchers.append(self._note_abandoned)
 
     def run(self, until: float) -> control.Steps:
-        yield until * self._rng.uniform(0.5, 0.9)
+        yield until * self._rng.uniform(0.7, 1.0)
         while self._missing and self._cluster.loop.now < until + OVERTIME_S:
             self._service_name = f"{RESERVED_PREFIX}{self._cluster.new_number()}"
             if self._workload == "refusals":
@@ -141,7 +141,7 @@ class Finisher(Client):
                     yield from self._roll_back(task.service_id)
             case "drains" | "rebalancing":
                 yield from self._bounce_node(task.node_id, drained_s=1.5)
-            case "removals":
+            case "removals" | "long_stops":
                 yield from self._remove_own()
             case "volumes":
                 return (yield from self._use_anonymous_volume(spec, task))

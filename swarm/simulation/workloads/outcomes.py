@@ -58,7 +58,11 @@ class Outcomes:
                 yield workload, "copied", new.kind == api.TRANSFER_KIND_COPY
             case _, api.VolumeRecord() as new:
                 yield "transfers", "backed up", new.backup.last.id and new.name == "ledger-data"
-                yield "stack_backups", "backed up", new.backup.whole_set_id
+                yield (
+                    "stack_backups",
+                    "backed up",
+                    new.backup.whole_set_id and new.name == "blog_data",
+                )
                 yield "databases", "abandoned", new.abandoned and new.name == ORDERS
             case _:
                 yield "secrets", "removed", change.new is None and change.table == api.TABLE_SECRET

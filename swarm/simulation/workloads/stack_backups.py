@@ -21,7 +21,7 @@ from swarm.simulation.workloads.pursuit import (
     running_tasks,
     wait_for,
 )
-from swarm.simulation.workloads.transfers import is_undisturbed, new_volume_spec
+from swarm.simulation.workloads.transfers import has_one_series, is_undisturbed, new_volume_spec
 from swarm.simulation.world import control
 
 # This number names the user's client. No other client has it.
@@ -101,13 +101,18 @@ class StackOwner:
             [set_id, *others] = sorted({row.backup.part.set_id for row in rows})
             if others or not self._cluster.repositories.is_whole(set_id):
                 raise Violation(HAS_EFFECT, f"the restore takes the incomplete backup {set_id}")
-            if _can_restore(view):
+            if self._can_restore(view):
                 _check_covers(rows)
                 if {set_id} != _list_whole_ids(view):
                     raise Violation(HAS_EFFECT, f"backup {set_id} isn't the latest whole one")
             return objects.create_all(rows, STACK)
 
-        yield from self._client.write("restores the stack", must_succeed(build, _can_restore))
+        yield from self._client.write("restores the stack", must_succeed(build, self._can_restore))
+
+    def _can_restore(self, view: View) -> bool:
+        ids = _list_whole_ids(view)
+        is_clear = all(has_one_series(self._cluster, name) for name in _VOLUMES)
+        return is_clear and _is_ready(view) and len(ids) == 1 and all(ids)
 
     def _undo(self) -> control.Steps:
         request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=STACK, undo=True)
@@ -156,11 +161,6 @@ def _is_ready(view: View) -> bool:
 
 def _list_whole_ids(view: View) -> set[str]:
     return {row.backup.whole_set_id for row in view.rows(api.VolumeRecord) if row.name in _VOLUMES}
-
-
-def _can_restore(view: View) -> bool:
-    ids = _list_whole_ids(view)
-    return _is_ready(view) and len(ids) == 1 and all(ids)
 
 
 def _end_backups(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:

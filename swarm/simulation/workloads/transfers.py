@@ -129,7 +129,11 @@ class TransferUser:
         def is_valid(view: View) -> bool:
             is_idle = record == _find_ledger(view) and _is_ledger_free(view)
             is_in_place = kind == api.TRANSFER_KIND_RESTORE and not to_node
-            can_restore = is_in_place and record.backup.HasField("last")
+            can_restore = (
+                is_in_place
+                and record.backup.HasField("last")
+                and has_one_series(self._cluster, record.name)
+            )
             return (
                 (can_restore or kind == api.TRANSFER_KIND_BACKUP)
                 and is_idle
@@ -169,6 +173,12 @@ class TransferUser:
         while self._client.busy:
             yield 0.2
         self.changes_nodes = False
+
+
+def has_one_series(cluster: CheckedCluster, name: str) -> bool:
+    """Return False if a restore may ask which of a volume's backups the user means."""
+    backups = (one.backup for one in cluster.repositories.history)
+    return len({one.series for one in backups if name in one.volumes}) == 1
 
 
 def is_undisturbed(view: View, prefix: str) -> bool:
