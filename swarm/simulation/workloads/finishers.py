@@ -48,7 +48,7 @@ class Finisher(Client):
 
     def run(self, until: float) -> control.Steps:
         yield until * self._rng.uniform(0.7, 1.0)
-        while self._missing and self._cluster.loop.now < until + OVERTIME_S:
+        while self._missing and self._cluster.loop.now < until + OVERTIME_S / 2:
             self._service_name = f"{RESERVED_PREFIX}{self._cluster.new_number()}"
             if self._workload == "refusals":
                 yield from self._send_doomed()

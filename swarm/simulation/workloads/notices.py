@@ -18,7 +18,7 @@ from swarm.simulation.world.manager_host import ManagerHost
 SENT_ONCE = "a notice is repeated only if its leader was lost"
 # Faults last for seconds here, so a problem is reported after a second or two.
 _SPEEDUP = 100
-_PERIOD_S = 0.1
+_PERIOD_S = 0.25
 _FAILURE_SHARE = 0.3
 
 

@@ -14,7 +14,8 @@ from swarm.simulation.world.cluster import Cluster
 
 HAS_EFFECT = "a request has the effect that its user asked for"
 # Users give up this long after the faults, because some clusters can never run their services.
-OVERTIME_S = 20.0
+# A stack's transfers need this long, because managers limit the rate of each node's reports.
+OVERTIME_S = 35.0
 # While faults last, users leave their story this often and do something random.
 _DETOUR_SHARE = 0.25
 _POLL_S = 0.2

@@ -21,8 +21,14 @@ from swarm.simulation.workloads.pursuit import (
     running_tasks,
     wait_for,
 )
-from swarm.simulation.workloads.transfers import has_one_series, is_undisturbed, new_volume_spec
+from swarm.simulation.workloads.transfers import (
+    end_schedule,
+    has_one_series,
+    is_undisturbed,
+    new_volume_spec,
+)
 from swarm.simulation.world import control
+from swarm.simulation.world.loop import Wait, spawn
 
 # This number names the user's client. No other client has it.
 _CLIENT = 93
@@ -41,6 +47,9 @@ class StackOwner:
     def run(self, until: float) -> control.Steps:
         rng, client = self._rng, self._client
         yield from self.set_up(rng.choice(["manual", "*/7 * * * * *"]))
+        ended = spawn(
+            self._cluster.loop, end_schedule(client, until - self._cluster.loop.now, _end_backups)
+        )
         action_by_step = {"backed up": self.back_up, "restored": self.restore, "undone": self._undo}
         missing = self._cluster.stories.missing("stack_backups")
         for step in next_steps(self._cluster, "stack_backups", rng, until):
@@ -57,10 +66,9 @@ class StackOwner:
             has_backups = bool(self._cluster.repositories.history)
             actions = [self.back_up, *([self.restore] * 2 + [self._cancel] if has_backups else ())]
             yield from rng.choice(actions)()
+        yield Wait(ended.done)
         while client.busy:
             yield 0.2
-        # Scheduled backups must end, or the cluster would never come to rest.
-        yield from client.insist(lambda: client.write("ends backups", _end_backups))
 
     def set_up(self, schedule: str) -> control.Steps:
         request = api.CreateBackupTargetRequest(
@@ -90,6 +98,7 @@ class StackOwner:
 
     def restore(self) -> control.Steps:
         request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=STACK)
+        names_backup = self._rng.random() < 0.3
 
         def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
             list_snapshots = self._cluster.repositories.list_snapshots
@@ -97,6 +106,7 @@ class StackOwner:
                 origin: [one.backup for one in list_snapshots(_TARGET, origin.repository)]
                 for origin in find_origins(view, STACK, _TARGET)
             }
+            request.backup_id = max(_list_whole_ids(view), default="") if names_backup else ""
             rows = new_stack_restore(view, request, ids, found)
             [set_id, *others] = sorted({row.backup.part.set_id for row in rows})
             if others or not self._cluster.repositories.is_whole(set_id):

@@ -23,6 +23,7 @@ from swarm.simulation.workloads.pursuit import (
     wait_for,
 )
 from swarm.simulation.world import control
+from swarm.simulation.world.loop import Wait, spawn
 
 # This number names the user's client. No other client has it.
 _CLIENT = 92
@@ -51,6 +52,9 @@ class TransferUser:
         yield from client.insist(lambda: client.write("adds a target", _add_target))
         yield from client.insist(lambda: client.create_service(_new_ledger("*/6 * * * * *")))
         yield from client.create_service(new_volume_spec(_READER, "ledger-log", read_only=True))
+        ended = spawn(
+            self._cluster.loop, end_schedule(client, until - self._cluster.loop.now, _end_backups)
+        )
         for step in next_steps(self._cluster, "transfers", rng, until):
             if step:
                 if record := (yield from wait_for(self._cluster, _find_ledger, timeout_s=2.0)):
@@ -61,10 +65,9 @@ class TransferUser:
             if rows := list(leader.store.rows(api.VolumeRecord)) if leader is not None else []:
                 yield from rng.choice(actions)(rng.choice(rows))
             yield rng.uniform(0.2, 1.5)
+        yield Wait(ended.done)
         while client.busy:
             yield 0.2
-        # Scheduled backups must end, or the cluster would never come to rest.
-        yield from client.insist(lambda: client.write("ends backups", _end_backups))
 
     def _move(self, record: api.VolumeRecord) -> control.Steps:
         to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
@@ -173,6 +176,12 @@ class TransferUser:
         while self._client.busy:
             yield 0.2
         self.changes_nodes = False
+
+
+def end_schedule(client: Client, delay_s: float, build: control.Build) -> control.Steps:
+    """End the scheduled backups after a delay, or the cluster would never come to rest."""
+    yield max(0.0, delay_s)
+    yield from client.insist(lambda: client.write("ends backups", build))
 
 
 def has_one_series(cluster: CheckedCluster, name: str) -> bool:

@@ -29,8 +29,9 @@ class _Gate(NamedTuple):
 
 # A step yields the seconds that its next part takes, or a gate.
 _Work = Generator[float | _Gate, effects.ContinueStep | None, None]
-# While faults are injected, this share of a step's parts meets a full disk or a failing target.
-_FAILURE_RATE = 0.03
+# While faults are injected, a share of a step's parts meets a full disk or a failing target. Each
+# machine draws its share. If all had the highest, half of the stacks' backups would fail.
+_FAILURE_RATES = (0.0, 0.01, 0.03)
 _CONNECT_ATTEMPTS = 10
 
 
@@ -46,6 +47,7 @@ class StepRunner:
         self._cluster = agent.cluster
         self._disk = agent.containers
         self._rng = agent.cluster.streams.of(f"steps/{agent.name}")
+        self._failure_rate = self._rng.choice(_FAILURE_RATES)
         self.running: dict[str, api.VolumeStep] = {}
         # Maps a transfer's id to its staging folders.
         self.staged: dict[str, dict[str, Volume]] = {}
@@ -84,7 +86,7 @@ class StepRunner:
             return
         has_faults = self._cluster.loop.now < self._cluster.scenario.fault_period_s
         try:
-            if has_faults and self._rng.random() < _FAILURE_RATE:
+            if has_faults and self._rng.random() < self._failure_rate:
                 raise _StepFailed("no space left on device")
             awaited = work.send(opened)
         except StopIteration:
