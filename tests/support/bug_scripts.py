@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from copy import deepcopy
 from unittest.mock import patch
 
@@ -409,8 +410,10 @@ def run_script(script: Script) -> None:
     cluster = CheckedCluster(scenario, Trace())
     cluster.start_machines()
     cluster.loop.run_until(3.0)
-    running = spawn(cluster.loop, script(cluster, Client(cluster, 0)))
-    cluster.loop.run_until(20.0)
+    # A violation interrupts the script, whose patches must not reach the next test.
+    with closing(script(cluster, Client(cluster, 0))) as steps:
+        running = spawn(cluster.loop, steps)
+        cluster.loop.run_until(20.0)
     assert running.done.is_set
 
 
