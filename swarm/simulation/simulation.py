@@ -23,7 +23,9 @@ from swarm.simulation.workloads.canaries import CanaryUser
 from swarm.simulation.workloads.client import Client
 from swarm.simulation.workloads.databases import DatabaseUser, follow_advice
 from swarm.simulation.workloads.drills import check_drill
+from swarm.simulation.workloads.finishers import CLIENT_WORKLOADS, Finisher
 from swarm.simulation.workloads.notices import Receiver
+from swarm.simulation.workloads.outcomes import Outcomes
 from swarm.simulation.workloads.releases import ReleaseUser
 from swarm.simulation.workloads.restores import ClusterBackups
 from swarm.simulation.workloads.stack_backups import StackOwner
@@ -48,6 +50,8 @@ class Result:
     faults: dict[str, int] = field(default_factory=dict[str, int])
     operations: dict[str, int] = field(default_factory=dict[str, int])
     states: set[int] = field(default_factory=set[int])
+    # Maps each workload to the steps of its story that weren't reached.
+    missed_steps: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     invariant: str = ""
     detail: str = ""
     trace: list[str] = field(default_factory=list[str])
@@ -92,6 +96,7 @@ def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> R
     result.faults = nemesis.counts
     result.operations = cluster.invariants.history.counts
     result.states = cluster.invariants.states.seen
+    result.missed_steps = cluster.stories.missing_by_workload
     result.cpu_s = time.process_time() - began
     result.sha256 = trace.sha256
     return result
@@ -101,33 +106,32 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     scenario: Scenario = cluster.scenario
     loop = cluster.loop
     cluster.start_machines()
+    cluster.invariants.watchers.append(Outcomes(cluster).record_steps)
     clients = [Client(cluster, number + 1) for number in range(scenario.clients)]
     for client in clients:
         spawn(loop, client.run(scenario.fault_period_s))
     container_user = ContainerUser(cluster)
     cluster.checks_at_rest.append(container_user.find_problem)
-    if "containers" in scenario.workloads:
-        spawn(loop, container_user.run(scenario.fault_period_s))
     if "notices" in scenario.workloads:
         receiver = Receiver(cluster)
         cluster.checks_at_rest.append(receiver.find_fault)
         spawn(loop, receiver.run())
-    users: list[ReleaseUser | CanaryUser | DatabaseUser | StackOwner | Team | TransferUser] = []
-    if "users" in scenario.workloads:
-        users.append(Team(cluster))
-    if "releases" in scenario.workloads:
-        users.append(ReleaseUser(cluster))
-    if "canaries" in scenario.workloads:
-        users.append(CanaryUser(cluster))
     backups = ClusterBackups(cluster)
     if "databases" in scenario.workloads:
         spawn(loop, backups.run(scenario.fault_period_s))
-        users.append(DatabaseUser(cluster))
-    if "stack_backups" in scenario.workloads:
-        users.append(StackOwner(cluster))
-    if "transfers" in scenario.workloads:
-        users.append(TransferUser(cluster))
-    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]
+    transfer_user = TransferUser(cluster)
+    user_by_workload = {
+        "containers": container_user,
+        "users": Team(cluster),
+        "releases": ReleaseUser(cluster),
+        "canaries": CanaryUser(cluster),
+        "databases": DatabaseUser(cluster),
+        "stack_backups": StackOwner(cluster),
+        "transfers": transfer_user,
+    }
+    users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
+    finishers = [Finisher(cluster, name) for name in CLIENT_WORKLOADS if name in scenario.workloads]
+    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in (*users, *finishers)]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
     nemesis.start_faults()
@@ -135,9 +139,8 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     nemesis.stop_faults()
 
     def is_busy() -> bool:
-        # The last user may still change nodes, if it is the one who drains them.
-        drains = "transfers" in scenario.workloads and not awaited[len(users) - 1].done.is_set
-        return drains or any(c.busy for c in clients) or loop.now < container_user.busy_until
+        drains = any(user.changes_nodes for user in (transfer_user, *finishers))
+        return drains or any(client.busy for client in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
     if scenario.workloads & {"volumes", "databases", "transfers", "stack_backups"}:

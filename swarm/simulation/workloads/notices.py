@@ -18,7 +18,7 @@ from swarm.simulation.world.manager_host import ManagerHost
 SENT_ONCE = "a notice is repeated only if its leader was lost"
 # Faults last for seconds here, so a problem is reported after a second or two.
 _SPEEDUP = 100
-_PERIOD_S = 0.1
+_PERIOD_S = 0.25
 _FAILURE_SHARE = 0.3
 
 
@@ -79,8 +79,10 @@ class Receiver:
             if self._open.get(problem.id) == (problem.episode, term):
                 raise Violation(SENT_ONCE, f"{problem.id} was sent twice in term {term}")
             self._open[problem.id] = (problem.episode, term)
+            self._cluster.stories.reach("notices", "reported")
         for notice in message.ended:
             self._open.pop(notice.problem_id, None)
+            self._cluster.stories.reach("notices", "resolved")
         return ""
 
 

@@ -2,7 +2,11 @@
 
 from swarm import api
 from swarm.manager.core.validate import stack
+from swarm.simulation.workloads.pursuit import (
+    must_succeed,
+)
 from swarm.simulation.world import control
+from swarm.simulation.world.agent_checks import SECRET_MARK
 from swarm.simulation.world.cluster import Cluster
 
 _TIMEOUT_S = 5.0
@@ -15,13 +19,16 @@ class StackUser:
         self._rng = cluster.streams.of(stack_name)
         self._caller = control.Caller(cluster, stack_name, self._rng, _TIMEOUT_S)
         self._requests = 0
-        # An unanswered request may still take effect until this time.
-        self._late_until = 0.0
 
     def _deploy(self, services: list[api.ServiceSpec], *words: str) -> control.Steps:
-        request = api.DeployStackRequest(name=self._name, services=services)
+        request = api.DeployStackRequest(name=self._name, services=services, prune=True)
+        for used in (one for spec in services for one in spec.task.container.secrets):
+            secret = request.secrets.add(data=SECRET_MARK + used.file.name.encode())
+            secret.annotations.name = used.secret_name
         return self._write(
-            lambda view, ids, now_ns: stack.deploy(view, request, ids, now_ns, self._name)[0],
+            must_succeed(
+                lambda view, ids, now_ns: stack.deploy(view, request, ids, now_ns, self._name)[0]
+            ),
             "deploys",
             *words,
         )
@@ -31,7 +38,4 @@ class StackUser:
         self._requests += 1
         request_id = f"{self._name}.{self._requests}"
         self._cluster.note(self._name, "client", *words, request_id)
-        outcome = yield from self._caller.write(control.Change(request_id, build))
-        if isinstance(outcome, control.NotKnown):
-            self._late_until = self._cluster.loop.now + control.DEADLINE_S
-        return outcome
+        return (yield from self._caller.write(control.Change(request_id, build)))
