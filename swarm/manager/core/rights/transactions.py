@@ -197,8 +197,9 @@ def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
     if transfer.repository:
         check_repository(view, user, transfer.repository)
     for name in transfer.sources:
-        # Nobody knows the service of a former anonymous volume, but its repository tells.
-        if not ((is_anonymous_name(name) and transfer.repository) or is_folder(name)):
+        # Only a repository tells whose a folder or a former anonymous volume was.
+        is_own = transfer.repository and (is_anonymous_name(name) or is_folder(name))
+        if not is_own and name not in transfer.volumes:
             action = f"restore the {describe_volume(name)}"
             require_stack(user, stack_of_volume(view, name), action)
     for replica in group_of(view, transfer.volumes, transfer.node_id).replicas:

@@ -17,7 +17,7 @@ from swarm.manager.core import audit, ownership, rights
 from swarm.manager.core.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest, Refused
 from swarm.manager.core.rights import calls, visible_fields
-from swarm.manager.core.validate import objects, users, volume_choices
+from swarm.manager.core.validate import objects, transfers, users, volume_choices
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import MARKER, StacksWithUsers, spec_of, stack_request
@@ -233,6 +233,21 @@ def test_transfer_touches_only_own_volumes_and_services(cluster: StacksWithUsers
     cluster.deploy(ROOT, "bank", spec_of("bank_db", DATA % ("shop_data", "a")))
     with pytest.raises(Refused, match="interrupt service bank_db"):
         create()
+
+
+def test_deployer_cannot_restore_a_kept_folder_of_a_node(cluster: StacksWithUsers) -> None:
+    def restore(source: str) -> None:
+        kind, kept = (
+            api.TRANSFER_KIND_RESTORE,
+            api.KeptFolder(id="k", node_id="n1", volumes=[source]),
+        )
+        request = call(cluster, api.CreateTransferRequest(kind=kind, kept_id="k", as_name="shop_x"))
+        row = transfers.new_restore_of_kept(cluster.store, request, "t", [kept])
+        cluster.write(cluster.deployer, lambda: objects.create(row, ""))
+
+    with pytest.raises(Refused, match="restore the folder /srv/bank"):
+        restore("/srv/bank")
+    restore("shop_old")
 
 
 def test_service_takes_its_tasks_to_another_stack(cluster: StacksWithUsers) -> None:
