@@ -3,7 +3,7 @@
 These rules apply to admins too. `rights/proxy_labels.py` has the further rules for deployers.
 """
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple
 
@@ -37,8 +37,8 @@ class ProxyRoutes:
         """Return what the stack of a new revision defines already."""
         owner = owner_of(row.spec)
         if owner not in self._kept_by_owner:
-            rows = self._find_current((owner,))
-            self._kept_by_owner[owner] = {one for other in rows for one in self._read(other)}
+            found = self.view.find_current(by_proxy_name, (owner,))
+            self._kept_by_owner[owner] = {one for _, other in found for one in self._read(other)}
         return self._kept_by_owner[owner]
 
     def list_added(self, row: api.ServiceRevision) -> list[Definition]:
@@ -47,7 +47,7 @@ class ProxyRoutes:
 
     def find_rivals(self, row: api.ServiceRevision, name: str | None) -> Iterator[Held]:
         """Yield other stacks' definitions with this host or global name. None yields all."""
-        for other in self._find_current(name):
+        for _, other in self.view.find_current(by_proxy_name, name):
             if other.service_id != row.service_id and owner_of(other.spec) != owner_of(row.spec):
                 for definition in self._read(other):
                     if name is None or name in definition.hosts or name in definition.global_names:
@@ -106,12 +106,6 @@ class ProxyRoutes:
                     f"To share it, give it to the deployer of {stack} with "
                     f"`swarmctl user update --domain-add {host} USER`."
                 )
-
-    def _find_current(self, key: Hashable) -> Iterator[api.ServiceRevision]:
-        for row in self.view.find(api.ServiceRevision, by_proxy_name, key):
-            service = self.view.service(row.service_id)
-            if service is not None and service.revision == row.revision:
-                yield row
 
     def _read(self, row: api.ServiceRevision) -> list[Definition]:
         if row.id not in self._definitions_by_revision:

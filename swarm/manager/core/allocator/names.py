@@ -27,10 +27,8 @@ def _is_taken(view: View, spec: api.ServiceSpec, network_id: str, name: str) -> 
     if not is_full_name and stack_of_name(name) not in ("", stack.lower()):
         return True  # The alias bank_api looks like a full name in the stack bank.
     return any(
-        (other := view.service(row.service_id)) is not None
-        and other.revision == row.revision
-        and stack_or_project_of(row.spec) != stack
+        stack_or_project_of(row.spec) != stack
         and name_key(network_id, name) not in other.late_names
         and (not is_full_name or other.name.lower() == name)
-        for row in view.find(api.ServiceRevision, by_dns_name, (network_id, name))
+        for other, row in view.find_current(by_dns_name, (network_id, name))
     )

@@ -226,12 +226,18 @@ class View(ABC):
         """Return the ids of the images that the node is assigned to store."""
         return [row.id for row in self.find(api.Image, by_keeper, node_id)]
 
-    def services_awaiting(self, name: str) -> Iterator[api.Service]:
-        """Yield the services that depend on the completion of the named service."""
-        for row in self.find(api.ServiceRevision, by_awaited_service, name):
+    def find_current(
+        self, index: Index[api.ServiceRevision], key: Hashable
+    ) -> Iterator[tuple[api.Service, api.ServiceRevision]]:
+        """Yield each service with its current revision, if that revision has this key."""
+        for row in self.find(api.ServiceRevision, index, key):
             service = self.service(row.service_id)
             if service is not None and service.revision == row.revision:
-                yield service
+                yield service, row
+
+    def services_awaiting(self, name: str) -> Iterator[api.Service]:
+        """Yield the services that depend on the completion of the named service."""
+        return (service for service, _ in self.find_current(by_awaited_service, name))
 
     def services_of_stack(self, stack: str) -> list[api.Service]:
         """Return the services that carry the stack's label."""

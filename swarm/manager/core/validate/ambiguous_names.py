@@ -57,10 +57,8 @@ def _find_foreign_service(view: View, stack: str, network_id: str, name: str) ->
     """Return a service of another stack that has this name on the network, or ""."""
     found = (
         service.name
-        for row in view.find(api.ServiceRevision, by_dns_name, (network_id, name))
+        for service, row in view.find_current(by_dns_name, (network_id, name))
         if project_of(row.spec) != stack
-        and (service := view.service(row.service_id)) is not None
-        and service.revision == row.revision
     )
     return min(found, default="")
 

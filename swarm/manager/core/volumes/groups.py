@@ -221,9 +221,8 @@ def _find_replicas(view: View, name: str, node: api.Node) -> Iterator[Replica]:
             replica = _replica(view, service, writer.slot)
             if name in mounted_by(view, replica, node):
                 yield replica
-    for row in view.find(api.ServiceRevision, by_mounted_volume, name):
-        service = view.service(row.service_id)
-        if service is not None and service.revision == row.revision and not is_per_node(row.spec):
+    for service, row in view.find_current(by_mounted_volume, name):
+        if not is_per_node(row.spec):
             replica = Replica(service, row.spec, 1)
             if _is_unplaced(view, replica, name):
                 yield replica

@@ -145,9 +145,8 @@ def find_group(view: View, source: str) -> list[str]:
 
 def find_mounting(view: View, source: str) -> Iterator[api.ServiceRevision]:
     """Yield the current revision of each service whose replicas mount the volume."""
-    for row in view.find(api.ServiceRevision, by_mounted_volume, source):
-        service = view.service(row.service_id)
-        if service is not None and service.revision == row.revision and not is_per_node(row.spec):
+    for _, row in view.find_current(by_mounted_volume, source):
+        if not is_per_node(row.spec):
             yield row
 
 
