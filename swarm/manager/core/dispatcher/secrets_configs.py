@@ -18,9 +18,9 @@ from swarm.manager.core.store import RowKey, View, files_of_container
 MESSAGE_BYTES = 1 << 20
 
 
-def needed_by(task: api.Task | None, view: View) -> tuple[RowKey, ...]:
+def needed_by(task: api.Task, view: View) -> tuple[RowKey, ...]:
     """Return the keys of the secrets, configs and registry login that a task needs."""
-    if task is None or not is_active(task):
+    if not is_active(task):
         return ()
     spec = view.spec(task.service_id, task.revision)
     if spec is None:
@@ -40,11 +40,6 @@ class SentDependencies:
         """Return True if the task uses any secret, config or registry login."""
         return task_id in self._needs.values_by_id
 
-    def start_over(self) -> None:
-        """Forget which secrets, configs and logins the agent has, so that all are sent again."""
-        self._needs = ReverseIndex()
-        self._sent.clear()
-
     def set_needs(self, task_id: str, needed: tuple[RowKey, ...]) -> None:
         """Replace the set of secrets, configs and logins that a task needs."""
         if needed:
@@ -58,8 +53,7 @@ class SentDependencies:
         for key in self._needs.ids_by_value:
             if self._sent.get(key) == _login_of(key, view):
                 continue
-            if not _add_dependency(message, key, view):
-                continue  # The secret or config was deleted. The agent will reject the task.
+            _add_dependency(message, key, view)
             self._sent[key] = _login_of(key, view)
             if message.ByteSize() >= MESSAGE_BYTES:
                 yield message
@@ -79,22 +73,15 @@ class SentDependencies:
         )
 
 
-def _add_dependency(message: api.Dependencies, key: RowKey, view: View) -> bool:
+def _add_dependency(message: api.Dependencies, key: RowKey, view: View) -> None:
+    """Add the row to the message. If the row was deleted, the agent will reject the task."""
     table, row_id = key
-    if table == api.TABLE_SECRET:
-        secret = view.secret(row_id)
-        if secret is not None:
-            message.secrets.append(secret)
-        return secret is not None
-    if table == api.TABLE_SERVICE:
-        login = _registry_auth(view, row_id)
-        if login:
-            message.logins.append(api.RegistryLogin(service_id=row_id, registry_auth=login))
-        return bool(login)
-    config = view.config(row_id)
-    if config is not None:
+    if table == api.TABLE_SECRET and (secret := view.secret(row_id)):
+        message.secrets.append(secret)
+    elif table == api.TABLE_CONFIG and (config := view.config(row_id)):
         message.configs.append(config)
-    return config is not None
+    elif login := _login_of(key, view):
+        message.logins.append(api.RegistryLogin(service_id=row_id, registry_auth=login))
 
 
 def _login_of(key: RowKey, view: View) -> str:

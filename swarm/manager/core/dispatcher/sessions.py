@@ -418,7 +418,7 @@ class Sessions:
         complete = session.owes_complete
         if complete:
             ids: Iterable[str] = [task.id for task in view.tasks_of_node(session.node_id)]
-            session.dependencies.start_over()
+            session.dependencies = SentDependencies()
         else:
             ids = session.tasks
         tasks: list[api.Task] = []

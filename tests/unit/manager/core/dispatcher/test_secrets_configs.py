@@ -147,6 +147,32 @@ def test_new_session_gets_all_secrets_again(manager):
     assert manager.flush() == (["k1", "c1"], [])
 
 
+def test_agent_gets_all_secrets_again_after_a_snapshot(manager):
+    manager.task("t1", "one")
+    manager.open()
+    manager.flush()
+    manager.store = Store.restore(manager.store.snapshot(0, 0, api.ConfState()).pieces())
+    assert manager.flush() == (["k1", "c1"], [])
+
+
+def test_removed_secret_holds_up_no_other_task(manager):
+    manager.serve("old", ["gone"], ["gone"])
+    manager.task("t1", "old")
+    manager.task("t2", "removed")
+    manager.task("t3", "one")
+    manager.open()
+    assert manager.flush() == (["k1", "c1"], [])
+    assert not manager.sessions.quarantine.contains(api.TABLE_SERVICE, "removed")
+
+
+def test_revision_of_a_removed_service_has_no_login(manager):
+    manager.log_in("one", "login")
+    manager.task("t1", "one")
+    manager.write(lambda draft: draft.delete(api.TABLE_SERVICE, "one"))
+    manager.open()
+    assert manager.flush() == (["k1", "c1"], [])
+
+
 def test_large_payload_is_split_into_several_messages(manager):
     row = api.Config(id="c2")
     row.spec.annotations.name, row.spec.data = "c2", b"x" * 700_000
