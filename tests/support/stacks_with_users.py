@@ -8,7 +8,8 @@ from google.protobuf.text_format import Merge
 
 from swarm import api
 from swarm.manager.core import requests, rights
-from swarm.manager.core.validate import images, networks, stack, users
+from swarm.manager.core.store import StoreObject
+from swarm.manager.core.validate import images, networks, objects, stack, users
 from swarm.model.messages import copy_with
 from tests.support.small_cluster import SmallCluster
 from tests.support.users import ROOT
@@ -69,6 +70,10 @@ class StacksWithUsers(SmallCluster):
 
     def write(self, caller: api.Caller, build: Callable[[], api.Transaction]) -> None:
         self.request(next(requests.commit("", lambda: self.store, build, caller, self.now_ns)))
+
+    def add_rows(self, *rows: StoreObject) -> None:
+        """Store rows without any check, and without telling the reconciler."""
+        assert self.apply([objects.create_all(rows, "")]).results[0].code == api.RESULT_OK
 
     def call(self, caller: api.Caller, method: str, request: Message) -> None:
         rights.check_call(self.store, self.user_of(caller), method, request)

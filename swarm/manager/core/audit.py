@@ -177,7 +177,8 @@ def _describe_row(
         case None, _:
             yield "created"
         case api.Cluster(), api.Cluster() if old.spec == new.spec and old.secrets != new.secrets:
-            yield from _describe_keys(old.secrets, new.secrets)
+            keys = ", ".join(_changed_fields(old.secrets, new.secrets))
+            yield f"{keys.replace('_pem', '').replace('_', ' ')} replaced"
         case api.Node(), api.Node() if old.spec.role != new.spec.role:
             yield f"becomes a {NODE_ROLE.name_of(new.spec.role)}"
         case api.VolumeRecord(abandoned=False), api.VolumeRecord(abandoned=True):
@@ -205,11 +206,6 @@ def _describe_user(old: api.User, new: api.User) -> Iterator[str]:
     before, after = ({token.id for token in user.tokens} for user in (old, new))
     yield from (f"token {key} created" for key in sorted(after - before))
     yield from (f"token {key} removed" for key in sorted(before - after))
-
-
-def _describe_keys(old: api.ClusterSecrets, new: api.ClusterSecrets) -> Iterator[str]:
-    if names := [name.removesuffix("_pem").replace("_", " ") for name in _changed_fields(old, new)]:
-        yield f"{', '.join(names)} replaced"
 
 
 def _as_changed(fields: list[str]) -> Iterator[str]:

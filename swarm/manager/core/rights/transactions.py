@@ -168,7 +168,7 @@ def _check_spec(
     stack = stack_of_annotations(new)
     # An object keeps the name that an admin has given it, even without the stack's prefix.
     if old is None or (old.name, stack_of_annotations(old)) != (new.name, stack):
-        if old is None and user.spec.stacks and not owns_stack(user, stack):
+        if old is None and not owns_stack(user, stack):
             raise refuse_name(user, subject.name, is_service=isinstance(spec, api.ServiceSpec))
         require_stack(user, stack, f"write {subject.name}")
         if stack_of_name(new.name) != stack:

@@ -19,8 +19,9 @@ from swarm.manager.core.errors import InvalidRequest, Refused
 from swarm.manager.core.rights import calls, visible_fields
 from swarm.manager.core.validate import objects, transfers, users, volume_choices
 from swarm.model.limits import NAME_LENGTH_MAX
+from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
-from tests.support.stacks_with_users import MARKER, StacksWithUsers, spec_of, stack_request
+from tests.support.stacks_with_users import MARKER, StacksWithUsers, named, spec_of, stack_request
 from tests.support.users import ROOT
 
 METHODS = DESCRIPTOR.services_by_name["Control"].methods_by_name
@@ -78,6 +79,25 @@ def test_revocation_can_change_nothing_else(cluster: StacksWithUsers, change) ->
         rights.check_transaction(cluster.store, user, transaction)
 
 
+def test_viewer_revokes_one_token_and_keeps_the_other(cluster: StacksWithUsers) -> None:
+    store, lost = cluster.store, cluster.viewer
+    token = users.new_token("spare", api.TokenRequest(), cluster.now_ns, "root")
+    cluster.write(ROOT, lambda: users.add_token(store, lost.user_id, token))
+    spare = rights.identify_token(store, "spare")
+    call(cluster, api.RemoveTokenRequest(reference="vikey"), spare)
+    cluster.write(spare, lambda: users.remove_token(store, "vikey", "vi"))
+    assert cluster.user_of(spare).tokens == [token]
+    with pytest.raises(InvalidRequest, match="has been revoked"):
+        cluster.user_of(lost)
+
+
+def test_visitor_of_a_dashboard_has_the_rights_of_its_name(cluster: StacksWithUsers) -> None:
+    request = api.StackHistoryRequest(name="shop")
+    call(cluster, request, rights.identify_name(cluster.store, "ci"))
+    with pytest.raises(Refused, match=r"User eve may not .* Ask an admin for the stack"):
+        call(cluster, request, rights.identify_name(cluster.store, "eve"))
+
+
 def test_revocation_of_a_foreign_token_is_refused(cluster: StacksWithUsers) -> None:
     assert_refused(cluster, api.RemoveTokenRequest(reference="vikey"))
     own, foreign = (users.remove_token(cluster.store, key, "ci") for key in ("cikey", "vikey"))
@@ -106,7 +126,12 @@ def test_call_that_names_another_stack_is_refused(cluster: StacksWithUsers) -> N
         api.KillContainerRequest(task_id=task_id),
         api.RemoveVolumesRequest(volumes=[api.VolumePlace(name="bank_data")]),
         api.ChooseVolumesRequest(names=["bank_data"]),
+        api.ChooseVolumesRequest(service="bank_db"),
         api.ListBackupsRequest(volume="bank_data"),
+        api.ListBackupsRequest(stack="bank"),
+        api.CreateTransferRequest(stack="shop", as_name="bank"),
+        api.ExplainRequest(service="bank_db"),
+        api.PushImageRequest(reference="bank/db"),
         api.CreateTransferRequest(volume="shop_data", as_name="bank_data"),
         api.BuildImageRequest(settings=api.BuildSettings(names=["bank/db"])),
         *entries_of(task_id),
@@ -120,13 +145,71 @@ def test_call_that_reaches_beyond_stacks_is_refused(cluster: StacksWithUsers) ->
         cluster,
         api.PlanRequest(changes=[api.PlannedChange(remove_node=api.RemoveNodeRequest())]),
         api.WatchRequest(tables=[api.TABLE_TASK, api.TABLE_USER]),
+        api.PlanRequest(changes=[api.PlannedChange(update_node=api.UpdateNodeRequest())]),
         api.PruneImagesRequest(),
+        api.PruneImagesRequest(only_caches=True, image_ids=["a"]),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP),
         api.PullImageRequest(reference="postgres:16"),
         api.RemoveVolumesRequest(kept=[api.VolumePlace(name="k")]),
         api.RemoveVolumesRequest(volumes=[api.VolumePlace(name="shop_/../bank_data")]),
         api.ListBackupsRequest(volume="shop_data", origin="offsite/bank_db"),
         api.ListBackupsRequest(),
         api.ListProcessesRequest(task_id=cluster.task_of("shop_web").id, ps_args="-eo ppid=PID"),
+    )
+
+
+def test_call_within_own_stacks_is_allowed(cluster: StacksWithUsers) -> None:
+    for request in (
+        api.PlanRequest(changes=[api.PlannedChange(deploy_stack=stack_request("shop"))]),
+        api.WatchRequest(tables=[api.TABLE_TASK]),
+        api.PruneImagesRequest(image_ids=["a"]),
+        api.PullImageRequest(reference="shop/web:1"),
+        api.CheckRegistryAccessRequest(),
+        api.CheckRegistryAccessRequest(push_name="shop/web"),
+        api.EndCanariesRequest(service="shop_web"),
+        api.RemoveVolumesRequest(volumes=[api.VolumePlace(name="shop_data")]),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, volume="shop_data"),
+        api.ExplainRequest(node="n1"),
+        api.AttachInput(stdin=b"more"),
+        api.WriteFilesRequest(data=b"more"),
+        api.BuildImageRequest(),
+    ):
+        assert call(cluster, copy_with(request)) == request
+
+
+@pytest.mark.parametrize("repository", ["shop_web", "bank_db"])
+def test_deployer_reads_only_own_repositories(cluster: StacksWithUsers, repository: str) -> None:
+    status = api.BackupStatus(last={}, target_name="far", repository=repository)
+    cluster.add_rows(
+        api.BackupTarget(id="t", name="far"),
+        api.VolumeRecord(id="pr-1_d@n1", name="pr-1_d", node_id="n1", adopted=True, backup=status),
+    )
+    for request in (
+        api.ListBackupsRequest(stack="pr-1"),
+        api.ListBackupsRequest(volume="pr-1_d"),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, volume="pr-1_d"),
+    ):
+        (call if repository == "shop_web" else assert_refused)(cluster, request)
+
+
+def test_anonymous_volume_belongs_to_its_service(cluster: StacksWithUsers) -> None:
+    def remove(digit: str, *owners: dict) -> Message:
+        name = digit * 64
+        for node_id, owner in zip(("n1", "n2"), owners, strict=False):
+            fields = {"service_id": "removed"} | owner
+            cluster.add_rows(
+                api.VolumeRecord(id=f"{name}@{node_id}", name=name, node_id=node_id, **fields)
+            )
+        return api.RemoveVolumesRequest(volumes=[api.VolumePlace(name=name)])
+
+    call(cluster, remove("1", {"service_id": cluster.id_of("shop_web")}))
+    call(cluster, remove("2", {"stack": "shop"}))
+    call(cluster, remove("3", {"writers": [{"service_name": "shop_old"}]}))  # As 0.2.0 stored it.
+    assert_refused(
+        cluster,
+        remove("4", {"service_id": cluster.id_of("bank_db"), "stack": "shop"}),
+        remove("5", {"stack": "shop"}, {"stack": "bank"}),
+        remove("6"),
     )
 
 
@@ -138,12 +221,19 @@ def test_deployer_enters_only_tasks_within_the_table(cluster: StacksWithUsers) -
         call(cluster, request)
     cluster.change_node("n1", lambda node: setattr(node.description.engine, "runtime", "process"))
     assert_refused(cluster, *entries_of(old.id))
+    call(cluster, api.ServiceLogsRequest(references=["shop_web"]))
+    trusted = cluster.add_user("ops", stacks=["shop"], host_access=True)
+    call(cluster, api.ReadFilesRequest(task_id=old.id), trusted)
+    cluster.add_rows(api.Task(id="specless", service_id=old.service_id, revision=9))
+    assert_refused(cluster, *entries_of("specless"))
 
 
 def test_checked_request_cannot_lead_elsewhere(cluster: StacksWithUsers) -> None:
     key, task_id = cluster.id_of("shop_web"), cluster.task_of("shop_web").id
     logs = call(cluster, api.ServiceLogsRequest(references=["shop_web", "shop_web.1"]))
     assert logs.references == [key, task_id]
+    assert call(cluster, api.ExplainRequest(task="shop_web.1")).task == task_id
+    assert call(cluster, api.ServiceHistoryRequest(reference="shop_web")).reference == key
     start = api.AttachStart(reference="shop_web")
     assert call(cluster, api.AttachInput(start=start)).start.reference == key
     with pytest.raises(InvalidRequest, match="not found"):
@@ -153,6 +243,8 @@ def test_checked_request_cannot_lead_elsewhere(cluster: StacksWithUsers) -> None
     assert [query.service_name for query in resolved.queries] == ["shop_web", ""]
     build = call(cluster, api.BuildImageRequest(settings=api.BuildSettings(confined_user_id="x")))
     assert build.settings.confined_user_id == cluster.deployer.user_id
+    trusted = cluster.add_user("ops", stacks=["shop"], host_access=True)
+    assert not call(cluster, build, trusted).settings.confined_user_id
     tag = api.TagImageRequest(target="shop/web:1", build_digests=["abc", "bank/db def"])
     assert call(cluster, call(cluster, tag)).build_digests == ["shop/web abc", "shop/web def"]
 
@@ -213,23 +305,31 @@ def test_deployer_copies_only_own_recorded_volumes(cluster: StacksWithUsers) -> 
 
 
 def test_transfer_touches_only_own_volumes_and_services(cluster: StacksWithUsers) -> None:
-    def create(**fields) -> None:
+    def create(caller: api.Caller = cluster.deployer, **fields) -> None:
         row = api.Transfer(id=cluster.ids.new(), node_id="n1", phase=api.TRANSFER_PHASE_DONE)
         row.MergeFrom(api.Transfer(**({"volumes": ["shop_data"]} | fields)))
-        cluster.write(cluster.deployer, lambda: objects.create(row, ""))
+        cluster.write(caller, lambda: objects.create(row, ""))
 
     cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", DATA % ("shop_data", "a")))
-    create(repository="shop_web", sources=["shop_old", "a" * 64])
+    create(repository="shop_web", sources=["shop_old", "a" * 64, "/srv"])
     assert cluster.store.audit.all_records()[-1].to_message().stacks == ["shop"]
     for fields in (
         {"volumes": ["bank_data", "shop_data"]},
         {"repository": "bank_db"},
+        {"repository": "shop_web", "sources": ["bank_data"]},
+        {"volumes": []},
+        {"volumes": ["/srv"], "stack": "shop"},
         {"by_drain": True},
         {"kept_id": "k", "sources": ["bank_data"]},
         {"kept_id": "k", "sources": ["a" * 64]},
     ):
         with pytest.raises(Refused):
             create(**fields)
+    trusted = cluster.add_user("ops", stacks=["shop"], host_access=True)
+    create(trusted, stack="shop", volumes=["/srv"], sources=["/srv"], kept_id="k")
+    for fields in ({"volumes": ["/srv"]}, {"volumes": ["bank_data"], "stack": "shop"}):
+        with pytest.raises(Refused):
+            create(trusted, **fields)
     cluster.deploy(ROOT, "bank", spec_of("bank_db", DATA % ("shop_data", "a")))
     with pytest.raises(Refused, match="interrupt service bank_db"):
         create()
@@ -258,7 +358,7 @@ def test_service_takes_its_tasks_to_another_stack(cluster: StacksWithUsers) -> N
     spec.annotations.labels[STACK_LABEL] = "bank"
     cluster.update_service(task.service_id, spec)
     assert not cluster.show(cluster.deployer, lines).lines[0].data
-    assert_refused(cluster, *entries_of(task.id))
+    assert_refused(cluster, *entries_of(task.id), api.ChooseVolumesRequest(service="shop_web"))
 
 
 def test_other_stacks_show_names_but_no_settings_or_errors(cluster: StacksWithUsers) -> None:
@@ -275,6 +375,70 @@ def test_other_stacks_show_names_but_no_settings_or_errors(cluster: StacksWithUs
         shown = str(cluster.show(cluster.deployer, answer))
         assert shown.count(MARKER) == shown.count(f"shop_web:{MARKER}") == 1
         assert "bank_db" in shown
+
+
+def answers_about(cluster: StacksWithUsers, name: str) -> list[Message]:
+    """Return answers that have the marker in a private detail of the service or its stack."""
+    key, stack = cluster.id_of(name), name.partition("_")[0]
+    spec = spec_of(
+        name, f"annotations {{labels {{key: 'swarm.snapshot.before' value: '{MARKER}'}}}}"
+    )
+    config = cluster.store.get_by_name(api.Config, f"{stack}_conf")
+    transfer = api.Transfer(id=name, volumes=[f"{stack}_data"], error=MARKER)
+    cluster.add_rows(transfer)
+    failed = api.Task(service_id=key, status={"err": MARKER})
+    return [
+        api.ListServicesResponse(services=[{"spec": spec}]),
+        api.WatchResponse(events=[{"object": {"config": config}}]),
+        api.WatchResponse(events=[{"object": {"task": failed}}]),
+        api.ExplainResponse(node={}, placed=[{"task": failed}]),
+        api.ListVolumesResponse(volumes=[{"name": f"{stack}_data", "mountpoint": MARKER}]),
+        api.ListTransfersResponse(transfers=[{"transfer": transfer}]),
+        api.ListTransfersResponse(transfers=[{"transfer": {"stack": stack, "error": MARKER}}]),
+        api.WatchProblemsResponse(
+            problems=[{"subject": "service", "subject_id": key, "text": MARKER}]
+        ),
+        event("service", key, pending=MARKER),
+        event("transfer", name, error=MARKER),
+    ]
+
+
+def event(kind: str, key: str, **attributes: str) -> Message:
+    return api.EventsResponse(events=[api.ClusterEvent(kind=kind, id=key, attributes=attributes)])
+
+
+def test_details_are_shown_only_in_own_stacks(cluster: StacksWithUsers) -> None:
+    for answer in answers_about(cluster, "shop_web"):
+        assert cluster.show(cluster.deployer, answer) == answer
+    for answer in (
+        *answers_about(cluster, "bank_db"),
+        event("task", "t", service="bank_removed", error=MARKER),
+        event("container", "c", **{"service": "shop_web", "swarm.snapshot.after": MARKER}),
+    ):
+        assert MARKER not in str(cluster.show(cluster.deployer, answer))
+
+
+def test_viewer_gets_public_answers_unchanged(cluster: StacksWithUsers) -> None:
+    spec = api.ServiceSpec(
+        annotations=named("bank_db", team="a"), task={"container": {"image": "a"}}
+    )
+    for answer in (
+        api.ListTasksResponse(tasks=[{"task": {"id": "t"}, "spec": spec}]),
+        event("container", "c", team="a"),
+        event("service", "s", **{"replicas.new": "2"}),
+        # The calls have been checked, so these answers are about the caller's own objects.
+        api.AuditResponse(records=[{"details": "a"}]),
+        api.ExplainResponse(problems=[{"text": "a"}]),
+        api.ServiceLogsResponse(lines=[{"task_id": "removed", "data": b"last words"}]),
+    ):
+        assert cluster.show(cluster.viewer, answer) == answer
+
+
+def test_viewer_reads_problems_of_nodes_and_the_quorum(cluster: StacksWithUsers) -> None:
+    subject_by_id = {"down:n1": "node", "quorum": "", "quarantine:n1": "node", "token:a": ""}
+    rows = [api.Problem(id=key, subject=one, text="Why") for key, one in subject_by_id.items()]
+    shown = cluster.show(cluster.viewer, api.WatchProblemsResponse(problems=rows))
+    assert [row.text.split()[0] for row in shown.problems] == ["Why"] * 2 + ["Something"] * 2
 
 
 def fill_texts(message: Message, path: tuple[Descriptor, ...] = ()) -> None:
@@ -343,5 +507,12 @@ def test_deployer_lets_only_own_services_leave_a_folder(cluster: StacksWithUsers
     cluster.write(ROOT, lambda: objects.create(row, ""))
     abandon("shop_web")
     for service in ("bank_db", ""):
-        with pytest.raises(Refused):
+        with pytest.raises(Refused, match="change folder /srv"):
             abandon(service)
+    stored, other = (
+        cluster.store.get(api.VolumeRecord, row.id),
+        cluster.add_user("bo", stacks=["b"]),
+    )
+    for caller, change in (cluster.deployer, objects.delete_row), (other, objects.replace):
+        with pytest.raises(Refused):
+            rights.check_transaction(cluster.store, cluster.user_of(caller), change(stored, ""))

@@ -5,9 +5,11 @@ import pytest
 from swarm import api
 from swarm.manager.core import requests
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
-from swarm.manager.core.validate import networks, service
+from swarm.manager.core.validate import networks, objects, service
+from swarm.model.messages import copy_with
+from swarm.model.stacks import STACK_LABEL
 from tests.support.https import attacks
-from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SHOP, site_labels
+from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SERVICES, SHOP, site_labels
 from tests.support.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT
 
@@ -85,6 +87,7 @@ def test_user_gets_only_valid_domains(cluster: Sites, domain: str) -> None:
         (site_labels("shop", r"HostRegexp(`^.+\.example\.com$`)"), "priority below 24"),
         (site_labels("shop", f"{SHOP} && Path(`/a`) || PathPrefix(`/b`)"), "take /b from bank_web"),
         (site_labels("bank", SHOP), "bank_web already has the Traefik router bank"),
+        ({f"{SERVICES}.bank.loadbalancer.server.port": "80"}, "has the Traefik service bank"),
         ({"traefik.tcp.routers.shop.rule": "HostSNI(`bank.example.com`)"}, "already serves"),
         ({f"{ROUTERS}.shop.tls.domains0].main": "a"}, "Correct its brackets"),
     ],
@@ -103,6 +106,9 @@ def test_admin_cannot_break_another_stacks_route(cluster: Sites, labels, words: 
         site_labels("shop", BANK, entrypoints="intranet"),
         site_labels("shop", "HostRegexp(`.+`)"),
         site_labels("shop", "HostRegexp(`^[a-z]+[.]shop[.]example[.]com$`)"),
+        site_labels("shop", "PathPrefix(`/hook`) && Header(`X-Site`, `shop`)"),
+        site_labels("shop") | {"traefik.tls.options.a.cipherSuites[0]": "b"},
+        site_labels("shop") | {f"{MIDDLEWARES}.shop.basicAuth.usersFile": "/users"},
         site_labels("bank") | {"traefik.enable": "false"},
         {"traefik.tcp.routers.bank.rule": "HostSNI(`*`)"},
     ],
@@ -110,6 +116,60 @@ def test_admin_cannot_break_another_stacks_route(cluster: Sites, labels, words: 
 def test_routes_that_leave_each_other_room_are_accepted(cluster: Sites, labels) -> None:
     cluster.serve(ROOT, "shop", labels)
     cluster.serve(ROOT, "bank", site_labels("bank", tls="true"))
+
+
+def test_path_for_all_hosts_leaves_other_paths_alone(cluster: Sites) -> None:
+    cluster.serve(ROOT, "bank", site_labels("bank", API, priority="1"))
+    cluster.serve(ROOT, "shop", site_labels("shop", "Path(`/robots.txt`)"))
+
+
+def test_route_moves_within_a_stack_or_with_its_service(cluster: Sites) -> None:
+    spec = web_spec("bank", site_labels("bank") | {STACK_LABEL: "blog"})
+    key = cluster.id_of("bank_web")
+    cluster.write(ROOT, lambda: service.update(cluster.store, key, 0, spec, ""))
+    cluster.serve(ROOT, "blog", site_labels("bank", priority="99"))
+
+
+def test_domain_is_free_when_its_service_is_removed(cluster: Sites) -> None:
+    # The reconciler hasn't deleted the service's revision yet.
+    cluster.apply([objects.remove(cluster.store, api.Service, cluster.id_of("bank_web"), "")])
+    made = service.create(cluster.store, web_spec("shop", site_labels("bank")), cluster.ids, "")
+    requests.check_transaction(cluster.store, cluster.user_of(ROOT), made)
+
+
+def test_claim_is_not_stored_while_old_managers_run(cluster: Sites) -> None:
+    cluster.apply([objects.replace(copy_with(cluster.store.cluster(), feature_level=2), "")])
+    made = service.create(cluster.store, web_spec("shop", site_labels("shop")), cluster.ids, "")
+    checked = copy_with(made)
+    requests.check_transaction(cluster.store, cluster.user_of(ROOT), checked)
+    assert checked == made
+
+
+def test_colleague_with_a_narrower_domain_is_no_rival(cluster: Sites) -> None:
+    cluster.add_user("ann", stacks=["shop"], domains=["shop.example.com"])
+    cluster.serve(cluster.add_deployer("shop", "*"), "shop", site_labels("shop"))
+
+
+def test_deployer_changes_no_wildcard_or_shared_name(cluster: Sites) -> None:
+    deployer, wildcard = cluster.add_deployer("https", "*"), "Host(`*.shop.test`)"
+    cluster.serve(ROOT, "https", site_labels("https", wildcard))
+    for labels, words in (
+        (site_labels("https", wildcard, priority="99"), "without wildcards"),
+        (site_labels("https") | {f"{MIDDLEWARES}.https-redirect.compress": "true"}, "define the"),
+        ({"traefik.enable": "true"}, "without a router"),
+    ):
+        with pytest.raises(Refused, match=words):
+            cluster.serve(deployer, "https", labels)
+
+
+def test_one_change_adds_a_limited_amount_of_labels(cluster: Sites) -> None:
+    shop, rule = cluster.add_deployer("shop", "*"), "||".join(["Host(`a.test`)"] * 500)
+    most = site_labels("shop-a", rule) | site_labels("shop-b", rule)
+    long = {f"{MIDDLEWARES}.shop-{n}.addprefix.prefix": "/" * 4096 for n in range(16)}
+    for labels in (most, long):
+        with pytest.raises(Refused, match="so many proxy labels"):
+            cluster.serve(shop, "shop", labels | site_labels("shop"))
+    cluster.serve(shop, "shop", most)
 
 
 def test_longer_rule_may_not_hide_another_stacks_path(cluster: Sites) -> None:
@@ -160,6 +220,7 @@ def test_copies_of_accepted_labels_count_for_the_share(cluster: Sites) -> None:
 def test_deployer_cannot_wait_at_a_path_of_a_future_site(cluster: Sites) -> None:
     ambush = site_labels("shop", "Host(`blog.example.com`) && Path(`/login`)")
     cluster.serve(cluster.add_deployer("shop", "*"), "shop", ambush)
+    cluster.serve(ROOT, "blog", site_labels("blog", "Host(`old.test`)"))
     with pytest.raises(FailedPrecondition, match="shop_web already has the domain"):
         cluster.serve(ROOT, "blog", site_labels("blog"))
     cluster.add_user("trusted", stacks=["shop"], domains=["blog.example.com"])

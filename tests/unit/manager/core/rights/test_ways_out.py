@@ -18,6 +18,7 @@ from swarm.manager.core.validate import (
     volumes,
 )
 from swarm.model.limits import IMAGE_NAMES_MAX
+from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
 from tests.support.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
 from tests.support.users import ROOT
@@ -78,11 +79,14 @@ ALWAYS_REFUSED = {
     container(label("swarm.task.address")): "label swarm.task.address",
     container(label("com.docker.compose.project", "bank")): "stack bank",
     "endpoint {ports {target_port: 80 published_port: 443}}": "port 443",
+    "endpoint {ports {target_port: 80 published_port: 8100}}": "port 8100",
     "depends_on {service_name: 'bank_db'}": "dependency bank_db",
 }
 ALLOWED = [
     volume("source: 'shop_data{{.Task.Slot}}' volume_driver: 'local'"),
     volume(""),
+    container("ulimits {name: 'nofile' soft: 99 hard: 99}"),
+    "endpoint {ports {target_port: 80 published_port: 8000}}",
     container("mounts {type: MOUNT_TYPE_TMPFS target: '/t'} secrets {secret_name: 'shop_key'}"),
     container("capability_add: 'CAP_CHOWN' privileges {no_new_privileges: true}"),
     container("sysctls {key: 'net.core.somaxconn' value: '1'} oom_score_adj: 5"),
@@ -142,6 +146,10 @@ def test_host_access_lifts_only_the_rules_about_nodes(cluster: StacksWithUsers) 
         check_allowed(cluster, trusted, text)
     for text in ALWAYS_REFUSED:
         refusal(cluster, update(cluster, spec_of("shop_web", text)), trusted)
+    spec = spec_of("shop_agent")
+    spec.task.ClearField("networks")
+    cluster.write(trusted, lambda: service.create(cluster.store, spec, cluster.ids, ""))
+    assert not cluster.store.current_spec(cluster.id_of("shop_agent")).confined
 
 
 def test_harmless_settings_are_allowed(cluster: StacksWithUsers) -> None:
@@ -158,6 +166,36 @@ def test_service_needs_a_network_and_no_fixed_shared_address(cluster: StacksWith
     assert "fixed address" in refusal(cluster, update(cluster, spec))
     spec.task.ClearField("networks")
     assert "without a network" in refusal(cluster, update(cluster, spec))
+
+
+def test_short_name_cannot_pose_as_a_domain(cluster: StacksWithUsers) -> None:
+    spec = spec_of("shop_pay.com", "task {networks {network_id: 'proxy' aliases: 'pay.com'}}")
+    with pytest.raises(Refused, match=r"alias pay\.com"):
+        cluster.deploy(cluster.deployer, "shop", spec)
+
+
+def test_object_keeps_the_name_that_an_admin_gave_it(cluster: StacksWithUsers) -> None:
+    store, spec = cluster.store, spec_of("web", "task {networks {network_id: 'none'}}")
+    spec.annotations.labels[STACK_LABEL] = "shop"
+    cluster.write(ROOT, lambda: service.create(store, spec, cluster.ids, ""))
+    spec.replicated.replicas = 2
+    cluster.write(cluster.deployer, update(cluster, spec))
+    cluster.add_rows(api.Config(id="c", spec={"annotations": spec.annotations}))
+    cluster.write(cluster.deployer, lambda: objects.replace(store.config("c"), ""))
+    # Without its label, the service would belong to no stack.
+    spec.annotations.labels.clear()
+    assert "write service web" in refusal(cluster, update(cluster, spec))
+
+
+def test_transaction_of_a_faulty_handler_is_refused(cluster: StacksWithUsers) -> None:
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", container("args: 'x'")))
+    row = cluster.store.service_by_name("shop_web")
+    status = api.Change(task_status={"task_id": cluster.task_of("bank_db").id})
+    refusal(cluster, lambda: api.Transaction(changes=[status]))
+    refusal(cluster, lambda: objects.replace(copy_with(row, revision=1), ""))
+    refusal(cluster, lambda: objects.create(api.User(id="u"), ""))
+    cluster.write(cluster.deployer, lambda: objects.replace(row, ""))
+    cluster.write(cluster.viewer, api.Transaction)
 
 
 def test_reference_is_judged_by_its_id(cluster: StacksWithUsers) -> None:
@@ -194,6 +232,10 @@ def test_only_admins_choose_subnets_and_volume_options(cluster: StacksWithUsers)
     for fields in ({"subnet": "8.8.8.0/24"}, {"ingress": True}):
         spec = api.NetworkSpec(annotations=named("shop_x"), **fields)
         refusal(cluster, lambda spec=spec: networks.create(store, spec, ids, ""))
+    cluster.write(
+        cluster.deployer, lambda: volumes.create(store, api.Volume(name="shop_a"), ids, "")
+    )
+    refusal(cluster, lambda: volumes.create(store, api.Volume(name="bank_a"), ids, ""))
     share = api.Volume(name="shop_share", options={"type": "nfs", "device": ":/shop"})
     refusal(cluster, lambda: volumes.create(store, share, ids, ""))
     cluster.write(ROOT, lambda: volumes.create(store, share, ids, ""))
@@ -212,6 +254,30 @@ def test_access_from_an_admin_is_neither_kept_nor_restored(cluster: StacksWithUs
     refusal(
         cluster, lambda: stack_rollback.rollback(store, request, cluster.ids, cluster.now_ns, "")[0]
     )
+
+
+def test_options_stored_later_lock_nobody_out_of_a_task(cluster: StacksWithUsers) -> None:
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", volume("source: 'shop_d'")))
+    cluster.add_rows(api.Volume(id="v", name="shop_d", options={"type": "nfs"}))
+    request = api.ReadFilesRequest(task_id=cluster.task_of("shop_web").id)
+    cluster.call(cluster.deployer, "ReadFiles", request)
+
+
+def test_snapshot_command_waits_for_the_end_of_host_access(cluster: StacksWithUsers) -> None:
+    hook = f"annotations {{{label('swarm.snapshot.before')}}}"
+    cluster.deploy(cluster.deployer, "shop", spec_of("shop_new", hook))
+    cluster.deploy(ROOT, "shop", spec_of("shop_db", BIND + "replicated {replicas: 0}"))
+    hooked = update(cluster, spec_of("shop_db", hook))
+    assert "snapshot commands" in refusal(cluster, hooked)
+    cluster.deploy(ROOT, "shop", spec_of("shop_db", BIND))
+    cluster.silent.add("n1")  # The task with host access doesn't stop.
+    cluster.deploy(ROOT, "shop", spec_of("shop_db", "replicated {replicas: 0}"))
+    assert "snapshot commands" in refusal(cluster, hooked)
+    cluster.silent.clear()
+    cluster.deploy(ROOT, "shop", spec_of("shop_db", BIND))
+    cluster.deploy(ROOT, "shop", spec_of("shop_db"))
+    cluster.pass_time(12)
+    cluster.write(cluster.deployer, hooked)
 
 
 def test_namesake_of_a_deployer_keeps_unnamed_images(cluster: StacksWithUsers) -> None:
@@ -251,6 +317,28 @@ def test_deployer_changes_only_own_image_names(cluster: StacksWithUsers) -> None
     cluster.write(deployer, lambda: images.remove(store, "shop-web", False, "").transaction)
 
 
+def test_image_of_another_stack_is_safe_from_deployers(cluster: StacksWithUsers) -> None:
+    store, deployer = cluster.store, cluster.deployer
+    key = cluster.load_image(ROOT, "shop/lib:1")
+    text = container("image: 'shop/lib:1'") + "task {networks {network_id: 'none'}}"
+    cluster.deploy(ROOT, "shop-eu", spec_of("shop-eu_web", text))
+    cluster.load_image(deployer, "shop/lib:2")
+    for name in ("shop/lib:1", "shop-eu-web"):
+        with pytest.raises(Refused, match="image name"):
+            cluster.load_image(deployer, name)
+    # The service still runs the image that has now lost its name.
+    cluster.load_image(ROOT, "shop/lib:1")
+    cluster.write(deployer, lambda: objects.replace(store.get(api.Image, key), ""))
+    image = copy_with(store.get(api.Image, key))
+    image.names.append("shop/mine:1")
+    cluster.write(deployer, lambda: objects.replace(image, ""))
+    assert "because of service shop-eu_web" in refusal(
+        cluster, lambda: objects.delete_row(image, "")
+    )
+    image.registry_digests["postgres:16"] = key
+    assert "image name postgres:16" in refusal(cluster, lambda: objects.replace(image, ""))
+
+
 def test_archive_with_too_many_names_is_refused(cluster: StacksWithUsers) -> None:
     with pytest.raises(InvalidRequest, match="names at a time"):
         cluster.load_image(cluster.deployer, *["shop/web"] * (IMAGE_NAMES_MAX + 1))
@@ -265,6 +353,12 @@ def test_stacks_of_users_contain_no_other_stack(cluster: StacksWithUsers) -> Non
                     cluster.store, stack_request(n), cluster.ids, cluster.now_ns, ""
                 )[0],
             )
+    config = copy_with(cluster.store.get_by_name(api.Config, "bank_conf"))
+    config.spec.annotations.labels[STACK_LABEL] = "shop_old"
+    spec = spec_of("bank_db", f"annotations {{{label(STACK_LABEL, 'shop_old')}}}")
+    for build in (update(cluster, spec), lambda: objects.replace(config, "")):
+        with pytest.raises(FailedPrecondition, match="belong to user ci"):
+            cluster.write(ROOT, build)
     cluster.deploy(ROOT, "blog_old")
     for pattern in ("blog", "bl*"):
         with pytest.raises(FailedPrecondition, match="the stack blog_old"):
