@@ -82,6 +82,7 @@ def test_record_says_what_became_of_each_row() -> None:
     for transaction, stacks, details in (
         (api.Transaction(), "", "nothing changed"),
         (objects.delete_row(api.Image(id="gone"), ""), "", "nothing changed"),
+        (api.Transaction(changes=[{"task_status": {}}]), "", "nothing changed"),
         (change(web), "shop", "shop_web"),
         (change(web, registry_auth=MARKER), "shop", "shop_web: registry login changed"),
         (change(cluster.task_of("shop_web"), failures=1), "shop", "task shop_web.1"),

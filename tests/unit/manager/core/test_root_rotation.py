@@ -14,8 +14,10 @@ from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import objects, roots, stolen
 from swarm.model.docker.cluster import cluster_to_json
+from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.roots import is_rotating, root_id_of, trusted_root_ids, trusted_roots
+from tests.support.small_cluster import SmallCluster
 
 MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 NOW_NS = 10**18
@@ -41,8 +43,8 @@ class World(Store):
                 self.add(api.Member(id=str(number), raft_id=number, node_id=name))
         self.renew("m1 m2 m3 w1 w2")
 
-    def commit(self, *transactions: api.Transaction) -> None:
-        payload = api.LogPayload(proposed_at_ns=NOW_NS, transactions=transactions)
+    def commit(self, *transactions: api.Transaction, now_ns: int = NOW_NS) -> None:
+        payload = api.LogPayload(proposed_at_ns=now_ns, transactions=transactions)
         assert not any(r.code for r in self.apply(self.applied_index + 1, 1, payload).results)
 
     def add(self, row: Any) -> None:
@@ -70,8 +72,8 @@ class World(Store):
         root_rotation.end_rotation(self, draft)
         self.commit(*draft.transactions())
 
-    def steal(self, name: str) -> None:
-        request = api.RemoveStolenNodeRequest(reference=name)
+    def steal(self, name: str, **options: bool) -> None:
+        request = api.RemoveStolenNodeRequest(reference=name, **options)
         keys = stolen.NewKeys(next_root, lambda _: "new token", "new unlock key")
         self.commit(stolen.next_step(self, request, [1, 2, 3], keys, "anna", NOW_NS))
 
@@ -93,6 +95,19 @@ def test_rotation_waits_for_managers_and_ready_workers(world: World) -> None:
     assert trusted_roots(world.cluster()) == [b"3", b"2", b"1"]
     world.renew("w1")
     assert trusted_roots(world.cluster()) == [b"3"]
+
+
+def test_leader_ends_a_rotation_by_itself() -> None:
+    cluster, root = SmallCluster(), roots.NewRoot(b"2", b"cross", b"key", "w", "m")
+    cluster.request(roots.begin_rotation(cluster.store, lambda _: root, "", 0, force=False))
+    assert [former.is_trusted for former in cluster.store.cluster().former_roots] == [False]
+
+
+def test_rotation_waits_until_a_removed_node_has_left_raft(world: World) -> None:
+    assert not roots.is_leaving(world, "w1")
+    world.commit(objects.delete_row(world.node("m3"), ""))
+    with pytest.raises(InvalidRequest, match="would still receive the new key"):
+        world.rotate()
 
 
 def test_rotation_has_a_readable_record(world: World) -> None:
@@ -121,6 +136,23 @@ def test_fifth_rotation_names_whom_it_would_lock_out(world: World) -> None:
     assert [root.certificate_pem for root in world.cluster().former_roots] == b"5 4 3 2".split()
 
 
+def test_fifth_rotation_ignores_thief_and_expired_tokens(world: World) -> None:
+    tokens = [
+        api.Token(id="expired", root_id=root_id_of(b"1"), expires_at_ns=NOW_NS),
+        api.Token(id="newer", root_id=root_id_of(b"2"), expires_at_ns=2 * NOW_NS),
+    ]
+    world.add(api.User(id="u", tokens=tokens))
+    world.set_down("w2")
+    for _ in range(4):
+        world.rotate()
+    world.renew("m1 m2 w1")
+    with pytest.raises(InvalidRequest, match=r"lock out node w2\."):
+        world.steal("m3")
+    world.steal("w1")  # A worker's removal needs no new root.
+    world.renew("w2")
+    world.steal("m3")
+
+
 def test_stolen_manager_leaves_before_keys_are_replaced(world: World) -> None:
     world.add(api.Secret(id="s", spec={"annotations": {"name": "db"}}))
     world.add(api.Channel(id="ch", name="chat"))
@@ -140,6 +172,54 @@ def test_stolen_manager_leaves_before_keys_are_replaced(world: World) -> None:
     )
 
 
+def test_former_manager_knew_what_existed_until_its_removal(world: World) -> None:
+    world.change(world.cluster(), spec={"auto_lock": False})
+    world.add(api.Member(id="4", raft_id=4, node_id="w1", removed=True))
+    times_by_id = {"valid": (0, 1), "expired": (0, 0), "later": (1, 2)}
+    tokens = [
+        api.Token(id=key, issued_at_ns=NOW_NS + issued, expires_at_ns=NOW_NS + end)
+        for key, (issued, end) in times_by_id.items()
+    ]
+    world.add(api.User(id="u", spec={"annotations": {"name": "ci"}}, tokens=tokens))
+    world.add(api.Service(id="plain", name="plain"))
+    world.steal("w1")
+    assert (is_rotating(world.cluster()), world.cluster().secrets.unlock_key) == (True, "")
+    world.commit(objects.create(api.Channel(id="ch", name="later"), ""), now_ns=NOW_NS + 1)
+    exposure = stolen.find_exposure(world, stolen.find_record(world, "w1"), NOW_NS)
+    assert exposure == api.Exposure(tokens=["valid (ci)"])
+
+
+def test_manager_that_has_not_joined_raft_may_know_keys(world: World) -> None:
+    world.change(world.node("w1"), role=MANAGER)
+    with pytest.raises(InvalidRequest, match="w1 was demoted, but would still receive"):
+        world.steal("w1")
+
+
+def test_recently_stolen_nodes_are_found_again(world: World) -> None:
+    for number in range(STOLEN_NODES_MAX + 1):
+        world.add(api.Node(id=f"id{number}", description={"hostname": f"host{number}"}))
+        world.steal(f"host{number}")
+    assert stolen.find_record(world, stolen.find_node_id(world, "host1")).id == "id1"
+    with pytest.raises(InvalidRequest, match="There is no node host0"):
+        stolen.find_node_id(world, "host0")
+    for key in ("id1", "other"):
+        world.add(api.Node(id=key, description={"hostname": "host1"}))
+    assert stolen.find_record(world, "id1") is None
+    with pytest.raises(InvalidRequest, match="ambiguous"):
+        stolen.find_node_id(world, "host1")
+
+
+def test_only_a_worker_with_data_knew_keys_of_backups(world: World) -> None:
+    world.add(api.BackupTarget(id="b", name="far", secrets={"environment": {"KEY": "x"}}))
+    status = api.BackupStatus(last={}, target_name="far", repository="db")
+    world.add(api.VolumeRecord(id="r", name="d", node_id="w1", adopted=True, backup=status))
+    for name, known in ("w1", ["far", "far/db"]), ("w2", []):
+        world.steal(name, abandon_volumes=True)
+        exposure = stolen.find_exposure(world, stolen.find_record(world, name), NOW_NS)
+        assert [*exposure.s3_keys, *exposure.repositories] == known
+    assert world.get(api.VolumeRecord, "r").abandoned
+
+
 def test_only_manager_cannot_be_removed_as_stolen(world: World) -> None:
     for raft_id in (2, 3):
         world.change(world.member(raft_id), removed=True)
@@ -151,12 +231,15 @@ def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
     for name, node_id in (("db", "w1"), ("web", "w2")):
         spec = api.ServiceSpec()
         spec.task.container.secrets.add(secret_id=name)
+        spec.task.container.configs.add(config_id=name)
         spec.task.container.env.append("A=b")
+        world.add(api.Config(id=name, spec={"annotations": {"name": name}}))
         world.add(api.Secret(id=name, spec={"annotations": {"name": name}}))
         world.add(api.Service(id=name, name=name, revision=1, registry_auth="login"))
         world.add(api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
         world.add(api.Task(id=name, service_id=name, revision=1, slot=1, node_id=node_id))
-    world.add(api.VolumeRecord(id="r", name="data", node_id="w1", created=True))
+    world.add(api.Task(id="old", service_id="removed", revision=1, node_id="w1"))
+    world.add(api.VolumeRecord(id="r", name="data", node_id="w1", created=True, adopted=True))
     world.add(api.BackupTarget(id="t", name="spare", node_id="w2"))
     status = api.BackupStatus(last={}, target_name="spare")
     world.add(api.VolumeRecord(id="s", name="saved", node_id="w1", backup=status))
@@ -166,6 +249,7 @@ def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
     assert not world.get(api.VolumeRecord, "r").abandoned
     assert stolen.find_exposure(world, stolen.find_record(world, "w1"), NOW_NS) == api.Exposure(
         secrets=["db"],
+        configs=["db"],
         environments=["db"],
         registry_logins=["db"],
         volumes=["data"],

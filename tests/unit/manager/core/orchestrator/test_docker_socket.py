@@ -5,11 +5,13 @@ import pytest
 from swarm import api
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.validate import node as nodes
+from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.service import find_warnings_of_all
+from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import REBALANCE
 from swarm.model.stacks import RUN_LABEL
-from tests.support.small_cluster import SmallCluster
+from tests.support.small_cluster import CPU, SmallCluster
 
 SOCKET = "/var/run/docker.sock"
 ACTIVE, DRAIN = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_DRAIN
@@ -73,6 +75,59 @@ def test_volume_group_follows_the_socket(cluster) -> None:
 def test_global_service_runs_everywhere_without_a_warning(cluster) -> None:
     assert not deploy(cluster, spec_of(SOCKET, replicas=None))
     assert len(cluster.spread("tool")) == 3
+
+
+@pytest.mark.parametrize("replicas", [None, 0])
+def test_global_or_stopped_service_may_exclude_managers(cluster, replicas: int | None) -> None:
+    assert not deploy(cluster, spec_of(SOCKET, replicas=replicas, node="a"))
+
+
+def test_only_new_tasks_count_after_an_update(cluster) -> None:
+    spec = spec_of(SOCKET, node="a")
+    spec.task.resources.reservations.nano_cpus = 3 * CPU
+    deploy(cluster, spec)
+    spec.task.ClearField("placement")
+    for _ in range(2):  # The second task needs the CPUs of the first.
+        spec.task.force_update += 1
+        cluster.slow = True
+        cluster.update_service("tool", spec)
+        assert not find_warnings_of_all(cluster.store, [spec])
+        cluster.deliver()
+        cluster.pass_time(10)
+    cluster.set_availability("c", api.NODE_AVAILABILITY_PAUSE)
+    assert not find_warnings_of_all(cluster.store, [spec])
+
+
+def test_ended_or_waiting_task_needs_no_move(cluster) -> None:
+    spec = spec_of(SOCKET, replicas=2)
+    cluster.slow = True
+    cluster.create_service("tool", spec)
+    for slot, node_id, state in (1, "a", api.TASK_STATE_SHUTDOWN), (2, "", api.TASK_STATE_RUNNING):
+        task = api.Task(id=str(slot), service_id="tool", revision=1, slot=slot, node_id=node_id)
+        cluster.apply([objects.create(copy_with(task, desired_state=state), "")])
+    assert not find_warnings_of_all(cluster.store, [spec])
+
+
+def test_manager_takes_one_replica_with_a_host_port(cluster) -> None:
+    spec = spec_of(SOCKET, replicas=2)
+    spec.endpoint.ports.add(target_port=80, published_port=80, publish_mode=api.PUBLISH_MODE_HOST)
+    assert "can take only 1 of the replicas" in str(deploy(cluster, spec))
+
+
+def test_group_that_is_too_large_gets_a_warning(cluster) -> None:
+    specs = spec_of("media", SOCKET), spec_of("media", name="app")
+    for spec in specs:
+        spec.task.resources.reservations.nano_cpus = 3 * CPU
+    assert "Manager c has no room for all services" in str(deploy(cluster, *specs))
+
+
+@pytest.mark.parametrize("home", ["a", "c"])
+def test_data_of_a_companion_on_a_worker_wins(cluster, home: str) -> None:
+    deploy(cluster, spec_of("old", name="db", node=home))
+    cluster.update_service("db", spec_of("old", name="db"))
+    warnings = deploy(cluster, spec_of("new", SOCKET), spec_of("new", "old", name="app"))
+    assert ("doesn't have the service's data" in str(warnings)) == (home == "a")
+    assert cluster.spread("tool") == {home: 1}
 
 
 def test_services_that_need_a_worker_get_one_warning(cluster) -> None:

@@ -321,7 +321,10 @@ def test_image_of_another_stack_is_safe_from_deployers(cluster: StacksWithUsers)
     store, deployer = cluster.store, cluster.deployer
     key = cluster.load_image(ROOT, "shop/lib:1")
     text = container("image: 'shop/lib:1'") + "task {networks {network_id: 'none'}}"
-    cluster.deploy(ROOT, "shop-eu", spec_of("shop-eu_web", text))
+    cluster.write(
+        ROOT, lambda: service.create(store, spec_of("shop-eu_web", text), cluster.ids, "")
+    )
+    cluster.deploy(ROOT, "shop-eu", spec_of("shop-eu_db"))
     cluster.load_image(deployer, "shop/lib:2")
     for name in ("shop/lib:1", "shop-eu-web"):
         with pytest.raises(Refused, match="image name"):

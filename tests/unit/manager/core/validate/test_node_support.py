@@ -74,3 +74,6 @@ def test_stack_without_its_network_gets_a_warning(fallback, services, warnings):
     store = build_store("docker", fallback=fallback)
     specs = [build_spec(networks=[DEFAULT])] * services
     assert len(node_support.warn_of_missing_names(store, specs)) == warnings
+    assert not node_support.warn_of_missing_names(build_store("docker", lacks=""), specs)
+    named = [build_spec(networks=[{"network_id": "back"}])] * services
+    assert not node_support.warn_of_missing_names(store, named)

@@ -65,6 +65,13 @@ def test_invalid_change_is_refused(store: Store, changes: dict[str, object]) -> 
         update(store, **changes)
 
 
+def test_removed_host_makes_room_for_another(store: Store) -> None:
+    hosts = [f"h{number}" for number in range(REGISTRY_HOSTS_MAX)]
+    update(store, add_hosts=hosts)
+    update(store, remove_hosts=["H0"], add_hosts=["new"])
+    assert store.cluster().registry.hosts == [*hosts[1:], "new"]
+
+
 @pytest.mark.parametrize("port", [2381, 2382])
 def test_service_cannot_publish_registry_or_agent_port(store: Store, port: int) -> None:
     spec = api.ServiceSpec(annotations=api.Annotations(name="web"))

@@ -140,6 +140,48 @@ def test_only_labels_can_be_updated(swarm: Swarm) -> None:
         secrets_configs.update(swarm.store, made.id, made.meta.version, spec, WHO)
 
 
+def test_update_replaces_a_configs_labels_and_nothing_else(swarm: Swarm) -> None:
+    def update(**fields) -> None:
+        spec = api.ConfigSpec(**fields)
+        swarm.commit(secrets_configs.update(swarm.store, made.id, made.meta.version, spec, WHO))
+
+    spec = config("motd")
+    spec.annotations.labels["old"] = "a"
+    swarm.commit(secrets_configs.create(swarm.store, spec, swarm.ids, WHO))
+    [made] = swarm.store.rows(api.Config)
+    for fields in ({"annotations": {"name": "new"}}, {"template_driver": "golang"}):
+        with pytest.raises(InvalidRequest, match="only updates to Labels"):
+            update(**fields)
+    spec.annotations.labels[""] = "a"
+    with pytest.raises(InvalidRequest, match="config labels"):
+        update(annotations=spec.annotations)
+    with pytest.raises(InvalidRequest, match="config labels"):
+        secrets_configs.create(swarm.store, spec, swarm.ids, WHO)
+    update(annotations={"labels": {"new": "b"}})
+    assert swarm.store.config(made.id).spec.annotations.labels == {"new": "b"}
+
+
+@pytest.mark.parametrize(("mode", "warnings"), [(0, 0), (0o777, 0), (600, 1)])
+def test_mode_is_kept_and_a_decimal_one_gets_a_warning(swarm: Swarm, mode, warnings) -> None:
+    swarm.secret("key")
+    key, spec = swarm.serve(), web("key")
+    spec.task.container.secrets[0].file.mode = mode
+    swarm.update(spec)
+    stored = swarm.store.current_spec(key)
+    assert stored.task.container.secrets[0].file.mode == mode
+    assert len(service.find_warnings(swarm.store, stored)) == warnings
+
+
+@pytest.mark.parametrize("target", ["a\0b", "/", ".", "/data"])
+def test_target_must_be_a_file_without_another_mount(swarm: Swarm, target: str) -> None:
+    swarm.secret("key")
+    spec = web("key")
+    spec.task.container.secrets[0].file.name = target
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_TMPFS, target="/data/")
+    with pytest.raises(InvalidRequest, match=r"not a valid file path|duplicate mount point"):
+        service.create(swarm.store, spec, swarm.ids, WHO)
+
+
 def test_a_service_gets_ids_names_and_targets(swarm: Swarm) -> None:
     made = swarm.secret("key")
     spec = swarm.store.spec(swarm.serve("key"), 1)
@@ -151,8 +193,10 @@ def test_a_service_gets_ids_names_and_targets(swarm: Swarm) -> None:
 
 def test_missing_reference_is_named_in_the_error(swarm: Swarm) -> None:
     swarm.secret("key")
+    spec = web("a", "key")
+    spec.task.container.secrets.add(secret_id="b")
     with pytest.raises(InvalidRequest, match="secrets not found: a, b") as refused:
-        service.create(swarm.store, web("a", "key", "b"), swarm.ids, WHO)
+        service.create(swarm.store, spec, swarm.ids, WHO)
     assert refused.value.code is ErrorCode.NOT_FOUND
 
 
