@@ -201,6 +201,7 @@ def test_task_is_stopped_after_leaving_and_going_quiet(node) -> None:
     assert not node.of(effects.Stop)
     node.release(effects.WaitUntilQuiet)
     assert node.of(effects.Stop)
+    assert not node.of(effects.ClosePorts)
 
 
 def test_task_stops_although_the_router_fails(node) -> None:

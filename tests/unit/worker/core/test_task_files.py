@@ -136,6 +136,8 @@ def test_error_names_file_that_template_lacks(noun: str, template: str, missing:
 def test_error_names_field_that_template_lacks() -> None:
     with pytest.raises(RuntimeRefused, match="Nothing"):
         filled("{{ .Nothing }}")
+    with pytest.raises(RuntimeRefused, match="nothing"):
+        filled("{{ $nothing }}")
 
 
 def test_targets_modes_and_owners() -> None:
@@ -207,6 +209,23 @@ def test_restarted_agent_awaits_secrets_before_preparing(world) -> None:
     assert [file.data for file in prepare.run.files] == [DATA]
 
 
+def test_only_a_manager_can_say_that_a_config_is_gone(world) -> None:
+    world.held = {effects.Prepare}
+    world.receive(dependencies=api.Dependencies(configs=[api.Config(id="c")]))
+    spec = api.ServiceSpec()
+    spec.task.container.configs.add(config_id="c", config_name="motd").file.name = "motd"
+    world.assign("t1", spec)
+    world.settle()
+    world.crash()
+    world.manager_up = False
+    world.start()
+    world.pass_time(5)
+    assert world.core.tasks["t1"].status.state == api.TASK_STATE_PREPARING
+    world.manager_up = True
+    world.pass_time(30)
+    assert "The config motd was removed from the cluster" in world.status("t1").err
+
+
 def test_a_task_that_runs_is_adopted_without_its_secret(world) -> None:
     world.receive(dependencies=api.Dependencies(secrets=[a_secret()]))
     world.assign("t1", needs("k"))
@@ -223,15 +242,23 @@ def test_a_task_that_runs_is_adopted_without_its_secret(world) -> None:
 
 def test_withdrawn_secrets_are_forgotten(world) -> None:
     world.receive(dependencies=api.Dependencies(secrets=[a_secret("k"), a_secret("j")]))
+    world.receive(
+        dependencies=api.Dependencies(configs=[{"id": "c"}], logins=[{"service_id": "s"}])
+    )
     world.assign("t1", needs("k", "j"))
     world.pass_time(1)
     assert list(world.core.dependencies.secrets) == ["k", "j"]
     world.manager.revision += 1
     world.receive(
         assignments=api.Assignments(
-            incarnation=1, store_version=world.manager.revision, removed_secret_ids=["j"]
+            incarnation=1,
+            store_version=world.manager.revision,
+            removed_secret_ids=["j"],
+            removed_config_ids=["c"],
+            removed_login_ids=["s"],
         )
     )
     assert list(world.core.dependencies.secrets) == ["k"]
+    assert world.core.dependencies.configs == world.core.dependencies.logins == {}
     world.send_complete()
     assert not world.core.dependencies.secrets, "a complete set came without it"

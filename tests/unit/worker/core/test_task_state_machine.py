@@ -226,6 +226,19 @@ def test_task_leaves_load_balancing_before_it_is_stopped(world):
     assert [c.cut for c in world.of(effects.ClosePorts)] == [False, True]
     assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
     assert not world.status("t1").endpoints
+    world.withdraw("t1")
+    world.pass_time(1)
+    assert not world.core.tasks
+
+
+def test_task_without_clients_leaves_no_drain_timer(world):
+    world.assign("t1")
+    world.pass_time(1)
+    world.held = {effects.Stop}
+    world.want("t1", api.TASK_STATE_SHUTDOWN)
+    world.settle()
+    assert world.of(effects.Stop)
+    assert world.core.tasks["t1"].next_wakeup() is None
 
 
 def ask_to_stop(world, desired, **options) -> list[tuple[str, float]]:
