@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.attention.problems import problems_of_cluster
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import node
+from swarm.manager.core.validate import node, objects
 from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from swarm.model.messages import copy_with
 from tests.support.data_cluster import DataCluster, db
@@ -40,6 +40,14 @@ def test_dead_old_node_holds_level_until_it_is_removed() -> None:
     cluster.request(node.remove(cluster.store, "b", False, "ann"))
     assert cluster.store.cluster().feature_level == FEATURE_LEVEL
     assert not list_texts(cluster)
+
+
+def test_old_node_that_the_leader_has_missed_holds_level() -> None:
+    cluster = make_old(DataCluster())
+    old = api.Node(id="c", description={"engine": {"engine_version": "0.2.0"}})
+    cluster.apply([objects.create(old, "")])
+    upgrade(cluster, "a", "b")
+    assert cluster.store.cluster().feature_level == FEATURE_LEVEL_MIN
 
 
 def test_old_node_joins_only_until_all_others_are_upgraded() -> None:
