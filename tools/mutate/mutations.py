@@ -90,7 +90,12 @@ def _find_changes(node: cst.CSTNode) -> Iterator[tuple[str, cst.CSTNode, cst.CST
             # A term is dropped by making it true next to `and`, or false next to `or`.
             for term in (left, right):
                 yield from _force(term, isinstance(operator, cst.And))
-        case cst.If(test=test) | cst.IfExp(test=test) | cst.CompIf(test=test):
+        case (
+            cst.If(test=test)
+            | cst.IfExp(test=test)
+            | cst.CompIf(test=test)
+            | cst.MatchCase(guard=test)
+        ) if test:
             yield from _force(test, True)
             yield from _force(test, False)
         case cst.Expr(value=cst.Call() as call):
