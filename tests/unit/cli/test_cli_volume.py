@@ -1,5 +1,6 @@
 """Tests for listing and removing volumes across nodes with `swarmctl volume`."""
 
+import io
 import time
 
 import grpc
@@ -110,10 +111,13 @@ def test_rm_removes_a_volume_from_all_nodes_or_one(removed, manager, swarmctl):
         (["rm", "data2"], 1, "This deletes the data in volume data2 on alpha.\nTo continue, add"),
         (["rm", "--plan", "data"], 2, "remove volume data on alpha\nremove volume data on beta\n"),
         (["prune", "--plan", "-f"], 2, "remove volume cafe on alpha\nPlan: 1 to remove."),
-        (["prune"], 1, "This will remove the data in volume cafe on alpha."),
+        (["prune"], 0, "This will remove the data in volume cafe on alpha."),
     ],
 )
-def test_data_is_named_before_it_is_removed(removed, manager, swarmctl, words, code, text):
+def test_data_is_named_before_it_is_removed(
+    removed, manager, swarmctl, monkeypatch, words, code, text
+):
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
     shown = swarmctl("volume", *words)
     assert (shown.code, removed) == (code, [])
     assert text in shown.out + shown.err

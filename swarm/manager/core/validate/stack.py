@@ -388,6 +388,8 @@ class Deployment:
                 row = unwrap(change.create)[1]
                 self.draft.create(row)
                 self._record_row(row, api.STACK_ACTION_CREATED)
+                if isinstance(row, api.ServiceRevision):
+                    self.done[-1].after.CopyFrom(row.spec)
             elif operation == "replace":
                 row = unwrap(change.replace)[1]
                 self.draft.replace(row)
@@ -397,8 +399,6 @@ class Deployment:
                 row = self.draft.get(KIND_BY_TABLE[gone.table].row_type, gone.id)
                 self._record_row(row, api.STACK_ACTION_REMOVED)
                 self.draft.delete(gone.table, gone.id)
-            if operation == "create" and isinstance(row, api.ServiceRevision):
-                self.done[-1].after.CopyFrom(row.spec)
         self.changes += part.changes
         # Skip preconditions on rows that this transaction creates, because they don't exist yet.
         self.preconditions |= {

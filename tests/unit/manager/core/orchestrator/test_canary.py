@@ -9,7 +9,13 @@ from swarm.manager.core.validate import canaries, service
 from swarm.model.docker.service import service_to_json
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
 from tests.unit.manager.core.orchestrator.test_schedule import job
-from tests.unit.manager.core.validate.test_releases import SUCCEEDED, Shop, spec, with_migration
+from tests.unit.manager.core.validate.test_releases import (
+    SUCCEEDED,
+    Shop,
+    reason,
+    spec,
+    with_migration,
+)
 
 AFTER = "swarm.canary.promote-after"
 
@@ -66,6 +72,7 @@ def test_update_waits_at_its_canary_and_says_so(shop):
     status = service_to_json(api.ServiceView(service=shop.row()))["UpdateStatus"]
     assert (status["State"], status["Message"]) == ("paused", describe_canary(shop.row()))
     assert shop.results()[2] == api.RELEASE_STATE_IN_PROGRESS
+    assert reason(shop) == "the canary of web isn't promoted"
 
 
 @pytest.mark.parametrize("node", ["a", "b"])

@@ -239,3 +239,12 @@ def test_clock_of_an_earlier_leader_does_not_extend_delay(cluster):
     cluster.fail_over()
     cluster.pass_time(10)
     assert revisions(cluster) == [2, 2]
+
+
+def test_replica_without_room_is_updated_last(cluster):
+    specs = [cluster.spec(3, image, placement={"max_replicas_per_node": 1}) for image in "12"]
+    cluster.create_service("web", specs[0])
+    cluster.obey()
+    cluster.remove_node(min(cluster.running("web"), key=lambda task: task.slot).node_id)
+    cluster.update_service("web", specs[1])
+    assert [task.slot for task in cluster.live("web") if task.revision == 2 and task.node_id] == [2]

@@ -77,3 +77,12 @@ def test_stack_without_its_network_gets_a_warning(fallback, services, warnings):
     assert not node_support.warn_of_missing_names(build_store("docker", lacks=""), specs)
     named = [build_spec(networks=[{"network_id": "back"}])] * services
     assert not node_support.warn_of_missing_names(store, named)
+
+
+def test_stranded_service_can_be_scaled_but_not_changed():
+    store, old = build_store("runc"), build_spec({"image": "nginx"})
+    old = service.normalize_spec(store, old)
+    store = build_store("demo")
+    assert service.normalize_spec(store, old, old) == old
+    with pytest.raises(InvalidRequest):
+        service.normalize_spec(store, build_spec({"image": "nginx:2"}), old)

@@ -1,5 +1,7 @@
 """Tests for a stack's releases: when they are recorded, how they are judged, and rollbacks."""
 
+from unittest.mock import patch
+
 import pytest
 
 from swarm import api
@@ -580,3 +582,60 @@ def test_scaling_does_not_release_a_held_update(shop):
     assert shop.images()["web"] == "v1"
     shop.update(spec("web", "v3", 2, depends_on=needs))
     assert shop.images()["web"] == "v3"
+
+
+def test_large_release_is_judged_by_all_its_services(shop):
+    shop.stuck_images.add("stuck")
+    with patch("swarm.manager.core.release_recorder._TASKS_PER_PASS", 2):
+        shop.deploy(spec("api", replicas=3), spec("web", "stuck"))
+        shop.fail_over()
+        shop.pass_time(1)
+    assert shop.results() == {1: api.RELEASE_STATE_IN_PROGRESS}
+
+
+def test_rollback_resumes_a_paused_update_of_its_release(shop):
+    shop.deploy(spec("web", replicas=2))
+    shop.deploy(spec("web", "v2", 2), seconds=1)
+    shop.report(shop.running(shop.store.service_by_name("web").id)[0], api.TASK_STATE_FAILED)
+    assert stack_rollback.DATA_NOTE in shop.rollback(to=2).notes
+    assert shop.store.service_by_name("web").update.state == api.UPDATE_STATE_COMPLETED
+
+
+def test_rollback_starts_no_migration_that_has_a_dependency(shop):
+    for image in ("v1", "v2"):
+        specs = with_migration(image)
+        specs[0].task.container.image = f"db-{image}"
+        specs[1].depends_on.add(service_name="db")
+        shop.deploy(*specs)
+    shop.stuck_images.add("db-v1")
+    shop.rollback()
+    assert not shop.explain("migrate").waits_for
+
+
+def test_rollback_mentions_no_volume_that_stays_in_use(shop):
+    for image in ("v1", "v2"):
+        db = spec("db", image)
+        db.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
+        shop.deploy(db)
+    assert shop.rollback().notes == [stack_rollback.DATA_NOTE]
+
+
+def test_deployment_can_force_a_restart(shop):
+    web = spec("web")
+    for count in (0, 1, 0):
+        web.task.force_update = count
+        shop.deploy(web)
+    assert shop.started == [("web", "v1")] * 2
+
+
+def test_rolled_back_job_has_no_update_in_progress(shop):
+    for image in ("v1", "v2"):
+        shop.deploy(with_migration(image)[1])
+    shop.roll_back(shop.store.service_by_name("migrate").id)
+    assert not shop.store.service_by_name("migrate").update.state
+
+
+def test_update_that_replaces_no_task_blocks_no_dependent(shop):
+    shop.deploy(spec("db"))
+    shop.deploy(spec("db", "v2", replicas=0), spec("web", depends_on=[{"service_name": "db"}]))
+    assert shop.images() == {"web": "v1"}
