@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.autoscaling import policy_of
-from swarm.model.modes import replicas_of
+from swarm.model.modes import replicas_in, replicas_of
+from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, AUTOSCALE_MIN
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.violation import Violation
 from swarm.simulation.world.load import Loads
@@ -21,12 +21,15 @@ def check_autoscaling(mirror: Mirror, loads: Loads, changes: Sequence[StoreChang
             continue
         spec = mirror.spec_of(new)
         before, after = replicas_of(old, mirror.spec_of(old)), replicas_of(new, spec)
-        policy, detail = policy_of(spec), f"{new.name} goes from {before} to {after} replicas"
-        if after != (policy.clamp(after) if policy is not None else after - new.scaled_replicas):
+        detail = f"{new.name} goes from {before} to {after} replicas"
+        least = most = replicas_in(spec)
+        if least and AUTOSCALE_CPU.label in spec.annotations.labels:
+            least, most = AUTOSCALE_MIN.value_in(spec), AUTOSCALE_MAX.value_in(spec)
+        if not least <= after <= most:
             raise Violation("autoscaling stays within its limits", detail)
-        if policy is None:
+        if least == most:
             continue
-        if old.revision != new.revision and after != policy.clamp(before):
+        if old.revision != new.revision and after != max(least, min(before, most)):
             raise Violation("a deployment keeps the scaled count", detail)
         if old.revision == new.revision and after < min(before, loads.base_of(new.id)):
             raise Violation("autoscaling removes no task that the load needs", detail)

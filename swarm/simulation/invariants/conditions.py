@@ -6,10 +6,13 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.conditions import is_blocked
 from swarm.model.messages import copy_with
-from swarm.model.tasks import is_desired_running, is_excused, is_terminal
+from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.invariants.mirror import Mirror, split_transactions, task_updates
+from swarm.simulation.invariants.terms import (
+    is_blocked,
+    is_excused,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 

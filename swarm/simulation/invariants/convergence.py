@@ -5,16 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.manager.core.orchestrator.jobs import is_complete
 from swarm.manager.core.raft.storage import NO_LIMIT
-from swarm.manager.core.scheduler.constraint import matches, parse_all
-from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
 from swarm.manager.core.store import Store, View
-from swarm.manager.core.transfers.expiry import discard_steps
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, replicas_of
-from swarm.model.schedules import is_run_active, is_scheduled
-from swarm.model.tasks import SlotKey, has_failed, is_desired_running, is_terminal, slot_key
+from swarm.model.schedules import is_of_current_run, is_run_active, is_scheduled
+from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
 from swarm.model.transfers import describe_transfer
 from swarm.model.updates import in_progress, is_paused
 from swarm.simulation.invariants import CheckedCluster, files, ingress
@@ -23,6 +19,11 @@ from swarm.simulation.invariants.quarantine import quarantine_problem
 from swarm.simulation.invariants.releases import MIGRATION
 from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
+from swarm.simulation.invariants.terms import (
+    add_resources,
+    allows_access,
+    suits,
+)
 from swarm.simulation.trace import short_id, state
 from swarm.simulation.world.containers import JOB_IMAGE, Containers
 from swarm.simulation.world.manager_host import ManagerHost
@@ -144,7 +145,7 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
         node = store.node(task.node_id)
         if node is None or node.spec.availability != api.NODE_AVAILABILITY_ACTIVE:
             return f"{name} is on {task.node_id}, which is drained"
-        if not matches(parse_all(spec.task.placement.constraints), node) and not keeps_old:
+        if not suits(node, spec) and not keeps_old:
             return f"{name} is on {task.node_id}, against its constraints"
         slot = (task.slot, task.node_id if not task.slot else "")
         if slot in running:
@@ -171,16 +172,12 @@ def _nodes_problem(store: Store) -> str | None:
             for task in store.tasks_of_node(node.id)
             if not is_terminal(task) and task.service_id not in left_alone
         ]
-        demands = [demand_of(store.spec(task.service_id, task.revision)) for task in tasks]
-        gpus = sum(dict(demand.generic).get("gpu", 0) for demand in demands)
-        if (
-            sum(demand.nano_cpus for demand in demands) > has.nano_cpus
-            or sum(demand.memory_bytes for demand in demands) > has.memory_bytes
-            or gpus > amounts_of(has).get("gpu", 0)
-            or not names_of(g for t in tasks for g in t.assigned_generic) <= names_of(has.generic)
-        ):
+        specs = list(filter(None, (store.spec(task.service_id, task.revision) for task in tasks)))
+        reserved = add_resources(*(spec.task.resources.reservations for spec in specs))
+        given = {name for task in tasks for one in task.assigned_generic for name in one.names}
+        if reserved - add_resources(has) or given.difference(*(one.names for one in has.generic)):
             return f"node {node.id} has less than its tasks reserve"
-        if any(demand.access_missing_on(node) for demand in demands):
+        if not all(allows_access(node, spec) for spec in specs):
             return f"node {node.id} has a task whose host access it doesn't allow"
     return None
 
@@ -203,7 +200,9 @@ def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
         surplus += [t for t in machine.containers.by_task if t not in assigned]
         if surplus:
             return f"{name} holds {short_id(surplus[0])}, which is not assigned"
-        if any(discard_steps(store, name)):
+        if any(
+            row.node_id == name and _awaits_discard(row) for row in store.rows(api.VolumeRecord)
+        ):
             return f"{name} still has to delete the volumes of a removed service"
         problem = (
             files.holdings_problem(name, machine.agent.core, store)
@@ -217,6 +216,10 @@ def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
     return None
 
 
+def _awaits_discard(record: api.VolumeRecord) -> bool:
+    return record.HasField("expiry") and record.expiry.phase != api.EXPIRY_PHASE_KEEPING
+
+
 def _job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str | None:
     """Return the reason why the job is not finished, or None if it is."""
     tasks = list(view.tasks_of_service(service.id))
@@ -224,14 +227,14 @@ def _job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str
         return "still has something to run"
     if is_scheduled(service):
         return f"hasn't ended run {service.run.number}" if is_run_active(service) else None
-    slots: dict[SlotKey, list[api.Task]] = {}
-    for task in tasks:
-        slots.setdefault(slot_key(task), []).append(task)
+    slots = {
+        slot_key(task)
+        for task in tasks
+        if task.status.state == api.TASK_STATE_COMPLETE and is_of_current_run(service, task)
+    }
     expected = spec.replicated_job.total_completions or spec.replicated.replicas
     complete = sum(
-        is_complete(service, mine)
-        for slot, mine in slots.items()
-        if slot.slot <= expected and (slot.slot or slot.node_id in _open_nodes(view))
+        slot.slot <= expected if slot.slot else slot.node_id in _open_nodes(view) for slot in slots
     )
     if spec.HasField("global_job"):
         expected = len(_open_nodes(view))

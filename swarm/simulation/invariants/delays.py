@@ -10,13 +10,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import config_of, monitor_ns
 from swarm.manager.core.store import StoreChange
 from swarm.model.restart import RECOVERED_AFTER_NS
 from swarm.model.settings import RESTART_MAX_DELAY
 from swarm.model.tasks import SlotKey, has_failed, is_desired_running, slot_key
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, split_transactions
+from swarm.simulation.invariants.terms import (
+    config_of,
+    monitor_ns,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 from swarm.simulation.world.loop import Loop

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.node_rules import is_immediate_drain, is_rolling_drain
-from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import StoreChange
 from swarm.model.containers import is_stopped
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.invariants.mirror import Mirror, created_tasks, task_updates
+from swarm.simulation.invariants.terms import (
+    is_drained,
+    is_rolling_drain,
+    suits,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
@@ -64,8 +67,8 @@ class DrainInvariants:
             all(map(is_rolling_drain, rows[1:]))
             and all(
                 row.status.state == api.NODE_STATE_READY
-                and demand_of(spec).allows_node(row)
-                and not is_immediate_drain(row)
+                and suits(row, spec)
+                and (is_rolling_drain(row) or not is_drained(row))
                 for row in rows
             )
             and spec.HasField("replicated")

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 
 from swarm import api
-from swarm.manager.core.dispatcher.secrets_configs import needed_by
-from swarm.manager.core.store import RowKey, Store, StoreChange, files_of_container
+from swarm.manager.core.store import RowKey, Store, StoreChange
 from swarm.model.schedules import is_run_active
-from swarm.model.tasks import is_desired_running
+from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+from swarm.simulation.world.agent_checks import list_files
 from swarm.simulation.world.cluster import Cluster
 from swarm.worker.core.state_machine import AgentCore
 
@@ -35,7 +35,7 @@ class FileInvariants:
             elif isinstance(old, api.Service):
                 del self._services[old.id]
             elif isinstance(new, api.ServiceRevision):
-                named = frozenset(files_of_container(new.spec.task.container))
+                named = frozenset(list_files(new.spec.task.container))
                 self._named[new.service_id, new.revision] = named
                 for key in named - self._existing.keys():
                     raise Violation("a spec's secrets and configs exist", f"{new.id}: {key[1]}")
@@ -94,7 +94,7 @@ def _usage_problem(store: Store) -> str | None:
             spec = store.spec(service.id, number)
             if spec is None or not (number in _may_run(service) or (service.id, number) in running):
                 continue
-            for key in files_of_container(spec.task.container):
+            for key in list_files(spec.task.container):
                 users.setdefault(key, set()).add(service.name)
     for table, rows in (
         (api.TABLE_SECRET, store.rows(api.Secret)),
@@ -111,7 +111,10 @@ def _usage_problem(store: Store) -> str | None:
 
 def holdings_problem(name: str, core: AgentCore, store: Store) -> str | None:
     """Return a message if a node is missing a secret or config, or holds one it doesn't need."""
-    needed = {key for task in store.tasks_of_node(name) for key in needed_by(task, store)}
+    tasks = (t for t in store.tasks_of_node(name) if is_desired_running(t) and not is_terminal(t))
+    assigned = (task for task in tasks if task.status.state >= api.TASK_STATE_ASSIGNED)
+    specs = filter(None, (store.spec(task.service_id, task.revision) for task in assigned))
+    needed = {key for spec in specs for key in list_files(spec.task.container)}
     secrets = {key for table, key in needed if table == api.TABLE_SECRET}
     configs = {key for table, key in needed if table == api.TABLE_CONFIG}
     held = core.dependencies

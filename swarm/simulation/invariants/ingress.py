@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from swarm import api
-from swarm.manager.core.store import Store, is_down
+from swarm.manager.core.store import Store
 from swarm.model.networks import ingress_ports, overlay_networks_of
 from swarm.model.scale import Scale
 from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.simulation.invariants.terms import (
+    is_down,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 from swarm.simulation.world.cluster import Cluster

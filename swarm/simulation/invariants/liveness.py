@@ -8,13 +8,15 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.dispatcher.liveness import SILENT, heartbeat_period_ns
-from swarm.manager.core.store import is_down
+from swarm.simulation.invariants.terms import (
+    is_down,
+)
 from swarm.simulation.violation import Violation
 from swarm.simulation.world.manager_host import ManagerHost
 
 # A heartbeat protects its node for longer than this, whatever the clocks' drift.
 _SAFE_PERIODS = 4
+_SILENT = "heartbeat failure"
 
 
 class _Heartbeat(NamedTuple):
@@ -38,7 +40,9 @@ class LivenessInvariants:
         if not core.is_leader_ready:
             return
         term, latest = core.consensus.term, self._heartbeat_by_term_and_node
-        period_s = heartbeat_period_ns(core.store, host.cluster.scenario.scale) / 1e9
+        scenario = host.cluster.scenario
+        stretched_s = len(core.store.nodes()) // scenario.scale.nodes_per_heartbeat_s
+        period_s = max(scenario.heartbeat_period_ns / 1e9, stretched_s)
         for batch in (event.batch for event in events if isinstance(event, ev.Relayed)):
             for beat in batch.nodes:
                 at, now_ns = now - beat.age_ns / 1e9, host.machine.clock.unix_ns(now)
@@ -64,7 +68,7 @@ def _list_silent_nodes(effects: Sequence[fx.Effect]) -> Iterator[api.Node]:
     """Yield the nodes that a leader's new log entries declare dead."""
     entries = (one for e in effects if isinstance(e, fx.Persist) for one in e.entries)
     for entry in entries:
-        if entry.type != api.ENTRY_CONF_CHANGE and SILENT.encode() in entry.data:
+        if entry.type != api.ENTRY_CONF_CHANGE and _SILENT.encode() in entry.data:
             for transaction in api.LogPayload.FromString(entry.data).transactions:
                 nodes = (change.replace.node for change in transaction.changes)
-                yield from (node for node in nodes if node.status.message == SILENT)
+                yield from (node for node in nodes if node.status.message == _SILENT)

@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarm import api
-from swarm.manager.core.dispatcher.liveness import DEREGISTERED, RESTART_GRACE_S
-from swarm.manager.core.orchestrator.node_rules import keeps_tasks
-from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.store import StoreChange, is_down
+from swarm.manager.core.store import StoreChange
 from swarm.model.modes import is_job
 from swarm.simulation.invariants.mirror import Mirror, task_updates
+from swarm.simulation.invariants.terms import (
+    is_down,
+    keeps_tasks,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
-# The grace period begins before the announcement is committed, and a commit can take long.
-_GRACE_MIN_S = RESTART_GRACE_S / 2
+# The 30 s of grace begin before the announcement is committed, and a commit can take long.
+_GRACE_MIN_S = 15.0
+_DEREGISTERED = "the node has logged off"
 
 
 class OutageInvariants:
@@ -43,7 +45,7 @@ class OutageInvariants:
             self._restarting_since_by_node.setdefault(node.id, self._now())
             return
         since = self._restarting_since_by_node.pop(node.id, None)
-        if since is None or not is_down(node) or node.status.message == DEREGISTERED:
+        if since is None or not is_down(node) or node.status.message == _DEREGISTERED:
             return
         if (waited := self._now() - since) < _GRACE_MIN_S:
             raise Violation(
@@ -70,7 +72,7 @@ class OutageInvariants:
         spec, versions = self._mirror.spec_of(task), self._mirror.nodes.get(task.node_id, ())
         if not versions or is_job(spec) or task.HasField("stop") or task.evicted:
             return False
-        return all(keeps_tasks(node, demand_of(spec)) for node in versions)
+        return all(keeps_tasks(node, spec) for node in versions)
 
 
 def _describe(task: api.Task) -> str:

@@ -9,10 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import config_of
-from swarm.manager.core.store import StoreChange, is_down
+from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import slot_key
 from swarm.simulation.invariants.mirror import Mirror
+from swarm.simulation.invariants.terms import (
+    config_of,
+    is_down,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 

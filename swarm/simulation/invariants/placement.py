@@ -12,12 +12,16 @@ from collections import Counter
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.allocator.revision import run_the_same
-from swarm.manager.core.orchestrator.node_rules import keeps_tasks
-from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import is_desired_running, slot_key
 from swarm.simulation.invariants.mirror import Mirror, created_tasks, task_updates
+from swarm.simulation.invariants.terms import (
+    add_resources,
+    allows_access,
+    keeps_tasks,
+    run_the_same,
+    suits,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
@@ -27,7 +31,6 @@ class PlacementInvariants:
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
-        self._demands: dict[tuple[str, int], Demand] = {}
         self._on: dict[str, dict[str, api.Task]] = {}
         # Tasks scheduled together can span several log entries, so group them by timestamp.
         self._decided_at_ns = 0
@@ -41,9 +44,7 @@ class PlacementInvariants:
         carried: list[api.Task] = []
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(new, api.ServiceRevision):
-                self._demands[new.service_id, new.revision] = demand_of(new.spec)
-            elif isinstance(old, api.Task) or isinstance(new, api.Task):
+            if isinstance(old, api.Task) or isinstance(new, api.Task):
                 before = old if isinstance(old, api.Task) and _holds_resources(old) else None
                 after = new if isinstance(new, api.Task) and _holds_resources(new) else None
                 if before is not None:
@@ -65,22 +66,22 @@ class PlacementInvariants:
             self._together += [*placed, *carried]
             self._check_replicas(self._together)
 
-    def _demand_of(self, task: api.Task) -> Demand:
-        return self._demands.get((task.service_id, task.revision), NO_DEMAND)
+    def _reserved_by(self, task: api.Task) -> api.Resources:
+        return self._mirror.spec_of(task).task.resources.reservations
 
     def _check_placed(self, task: api.Task) -> None:
         rows = self._mirror.nodes.get(task.node_id, [])
-        demand = self._demand_of(task)
-        if rows and all(map(demand.access_missing_on, rows)):
+        spec = self._mirror.spec_of(task)
+        if rows and not any(allows_access(row, spec) for row in rows):
             raise Violation(
                 "a task goes only to a node that allows its host access",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
             )
         # A task may return to its volumes during a rolling drain, if a transfer has stopped it.
         returns = task.volumes and any(
-            row.spec.HasField("drain") and demand.allows_node(row) for row in rows
+            row.spec.HasField("drain") and suits(row, spec) for row in rows
         )
-        if not (returns or any(keeps_tasks(row, demand) for row in rows)):
+        if not (returns or any(keeps_tasks(row, spec) for row in rows)):
             raise Violation(
                 "constraints hold, and no task goes to a drained node",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
@@ -118,7 +119,7 @@ class PlacementInvariants:
                     )
 
     def _limit_of(self, task: api.Task) -> float:
-        limit = self._demand_of(task).max_replicas_per_node
+        limit = self._mirror.spec_of(task).task.placement.max_replicas_per_node
         return limit if task.slot and limit else math.inf
 
     def _has_room(self, node: api.Node, placed: api.Task) -> bool:
@@ -126,17 +127,9 @@ class PlacementInvariants:
 
         Other resources may be overcommitted while tasks are being evicted.
         """
-        has, room = node.description.resources, amounts_of(node.description.resources)
-        wish = self._demand_of(placed)
-        demands = [self._demand_of(task) for task in self._claimants(node.id)]
-        generic: Counter[str] = Counter()
-        for demand in demands:
-            generic.update(dict(demand.generic))
-        return (
-            (not wish.nano_cpus or sum(d.nano_cpus for d in demands) <= has.nano_cpus)
-            and (not wish.memory_bytes or sum(d.memory_bytes for d in demands) <= has.memory_bytes)
-            and all(generic[kind] <= room.get(kind, 0) for kind, _ in wish.generic)
-        )
+        reserved = add_resources(*map(self._reserved_by, self._claimants(node.id)))
+        lacking = reserved - add_resources(node.description.resources)
+        return not lacking & add_resources(self._reserved_by(placed))
 
     def _claimants(self, node_id: str) -> list[api.Task]:
         """Return the node's tasks, but only one of an outgoing task and its successor."""
@@ -188,9 +181,8 @@ class KeepInPlaceInvariants:
 
     def _check_kept(self, old: api.Task, new: api.Task) -> None:
         spec = self._mirror.spec_of(new)
-        demand = demand_of(spec)
-        suits = any(demand.allows_node(row) for row in self._node_versions(new.node_id))
-        if not suits or not run_the_same(self._mirror.spec_of(old), spec):
+        is_suited = any(suits(row, spec) for row in self._node_versions(new.node_id))
+        if not is_suited or not run_the_same(self._mirror.spec_of(old), spec):
             raise Violation(
                 "a task kept in place matches the new spec",
                 f"task {short_id(new.id)} of {new.service_name} on {new.node_id}, "
@@ -203,16 +195,15 @@ class KeepInPlaceInvariants:
         spec = self._mirror.spec_of(new)
         if not run_the_same(self._mirror.spec_of(old), spec):
             return
-        demand = demand_of(spec)
         rows = self._node_versions(old.node_id)
         stays = all(
-            row.spec.availability != api.NODE_AVAILABILITY_DRAIN and demand.allows_node(row)
+            row.spec.availability != api.NODE_AVAILABILITY_DRAIN and suits(row, spec)
             for row in rows
         )
         # Only the node's current state matters here. The leader always commits a state change
         # before any decision that is based on it.
         ready = bool(rows) and rows[0].status.state == api.NODE_STATE_READY
-        if ready and stays and not demand.max_replicas_per_node:
+        if ready and stays and not spec.task.placement.max_replicas_per_node:
             raise Violation(
                 "a placement update keeps tasks on suitable nodes",
                 f"task {short_id(old.id)} of {old.service_name} on {old.node_id}, "

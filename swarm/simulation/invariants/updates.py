@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import (
-    config_of,
-    monitor_ns,
-)
 from swarm.manager.core.store import StoreChange
 from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
-from swarm.model.tasks import SlotKey, is_desired_running, is_excused, is_yet_to_start, slot_key
+from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 from swarm.model.updates import awaited_to_complete, in_progress, is_paused
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, created_tasks, task_updates
+from swarm.simulation.invariants.terms import (
+    config_of,
+    is_excused,
+    monitor_ns,
+)
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
@@ -90,7 +91,8 @@ class UpdateInvariants:
             if task.by_update
             and task.revision == service.task_revision
             and (
-                is_yet_to_start(task)
+                task.status.state < api.TASK_STATE_RUNNING
+                or (is_excused(task) and not task.running_at_ns)
                 or task.running_at_ns <= at_ns < task.running_at_ns + config.delay_ns
             )
         ]

@@ -26,7 +26,6 @@ from swarm.worker.core.network.facts import (
     Rule,
 )
 from swarm.worker.core.network.reservations import Published
-from swarm.worker.core.network.rules import name_home_chain, parse_network_chain
 
 OUTSIDE_ADDRESS = "203.0.113.1"  # RFC 5737 reserves this address for examples.
 _TUNNELS = (facts.VXLAN, facts.ENCRYPTED_VXLAN, facts.LAN)
@@ -88,7 +87,7 @@ def walk_from_task(routers: Routers, node_id: str, source: str, destination: str
     if router.find_value("own", router.find_route(source).device, source) is None:
         return [router.stop_packet(destination, f"no link may send from {source}")]
     home = router.find_value("homes", source)
-    around = [(f"jump {name_home_chain(prefix)}",) for prefix in _list_prefixes(destination)]
+    around = [(f"jump home_{prefix.replace('/', '_')}",) for prefix in _list_prefixes(destination)]
     if home is not None and home not in around:
         if fault := _filter_packet(router, source, destination, facts.UPLINK):
             return [router.stop_packet(destination, fault)]
@@ -163,12 +162,13 @@ def _filter_packet(router: RouterFacts, source: str, target: str, device: str) -
     verdict = router.find_by_subnet("nets", source)
     if verdict is None:
         return f"{source} is on no known network"
-    access = parse_network_chain(str(verdict[0]).removeprefix("jump "))
-    if access.each_other and access.subnet in _list_prefixes(target):
+    _, address, length, kind = str(verdict[0]).split("_")  # Such as "jump net_10.0.1.0_24_open".
+    subnet = f"{address}/{length}"
+    if kind != "ingress" and subnet in _list_prefixes(target):
         return ""
-    if access.outside and device == facts.UPLINK:
+    if kind != "internal" and device == facts.UPLINK:
         return ""
-    return f"tasks on {access.subnet} may not connect to {target}"
+    return f"tasks on {subnet} may not connect to {target}"
 
 
 def _find_tunnel_fault(sender: RouterFacts, receiver: RouterFacts, device: str) -> str:

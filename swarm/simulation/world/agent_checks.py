@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from swarm import api
-from swarm.manager.core.store import files_of_container
-from swarm.model.host_access import missing_access, needed_access
+from swarm.manager.core.store import RowKey
 from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
@@ -20,6 +19,22 @@ CONFIG_MARK = b"the bytes of "
 _TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
 
 
+def list_files(container: api.ContainerSpec) -> list[RowKey]:
+    secrets = [(api.TABLE_SECRET, one.secret_id) for one in container.secrets]
+    return secrets + [(api.TABLE_CONFIG, one.config_id) for one in container.configs]
+
+
+def list_host_access(container: api.ContainerSpec) -> set[str]:
+    """Return the values of `swarmd --allow` that the container needs."""
+    is_used_by_kind = {
+        "privileged": container.privileged,
+        "devices": container.devices or container.device_requests,
+        "host-pid": container.host_pid,
+        "host-ipc": container.host_ipc,
+    }
+    return {kind for kind, is_used in is_used_by_kind.items() if is_used}
+
+
 def check_given(name: str, core: AgentCore) -> None:
     """Check that the agent has the secrets and configs of each task it is about to prepare."""
     for life in core.tasks.values():
@@ -31,7 +46,7 @@ def check_given(name: str, core: AgentCore) -> None:
             api.TABLE_SECRET: core.dependencies.secrets,
             api.TABLE_CONFIG: core.dependencies.configs,
         }
-        for table, key in files_of_container(life.spec.task.container):
+        for table, key in list_files(life.spec.task.container):
             if key not in held[table]:
                 raise Violation(
                     "a task has its secrets and configs before it is prepared",
@@ -48,7 +63,7 @@ def check_held(name: str, core: AgentCore) -> None:
         key
         for life in core.tasks.values()
         if life.spec is not None
-        for _, key in files_of_container(life.spec.task.container)
+        for _, key in list_files(life.spec.task.container)
     }
     for key in held:
         if key not in named:
@@ -71,7 +86,7 @@ def check_row(node: str, kind: str, value: bytes) -> None:
 
 def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
     """Raise Violation if a container on machine `name` needs host access that isn't allowed."""
-    if missing := missing_access(needed_access(api.TaskSpec(container=run.container)), allowed):
+    if missing := sorted(list_host_access(run.container).difference(allowed)):
         raise Violation(
             "an agent gives only the host access that it allows",
             f"task {short_id(run.task_id)} gets {missing} on {name}",
