@@ -13,7 +13,10 @@ from swarm.manager.core.store import Store, StoreChange, View
 from swarm.simulation.invariants.access import AccessInvariants
 from swarm.simulation.invariants.autoscaling import check_autoscaling
 from swarm.simulation.invariants.canaries import CanaryInvariants
+from swarm.simulation.invariants.causes import CauseInvariants
 from swarm.simulation.invariants.conditions import check_conditions
+from swarm.simulation.invariants.containers import ContainerInvariants
+from swarm.simulation.invariants.data import DataInvariants, check_request
 from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
 from swarm.simulation.invariants.features import check_feature_level
@@ -22,7 +25,8 @@ from swarm.simulation.invariants.history import History
 from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
 from swarm.simulation.invariants.liveness import LivenessInvariants
 from swarm.simulation.invariants.log import CommittedLog, TookEffect, check_entries
-from swarm.simulation.invariants.mirror import Mirror
+from swarm.simulation.invariants.members import MemberInvariants, check_incarnation
+from swarm.simulation.invariants.mirror import Mirror, split_transactions
 from swarm.simulation.invariants.networks import NetworkInvariants
 from swarm.simulation.invariants.outages import OutageInvariants
 from swarm.simulation.invariants.overlap import OverlapInvariants
@@ -33,6 +37,7 @@ from swarm.simulation.invariants.raft import RaftInvariants
 from swarm.simulation.invariants.rebalancing import MoveInvariants
 from swarm.simulation.invariants.refusals import RejectionInvariants
 from swarm.simulation.invariants.releases import ReleaseInvariants
+from swarm.simulation.invariants.rollbacks import RollbackInvariants
 from swarm.simulation.invariants.roots import RootInvariants
 from swarm.simulation.invariants.routers import check_start
 from swarm.simulation.invariants.schedules import ScheduleInvariants
@@ -44,7 +49,7 @@ from swarm.simulation.invariants.volumes import VolumeInvariants
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.world.cluster import Cluster
-from swarm.simulation.world.containers import Containers
+from swarm.simulation.world.containers import Containers, Volume
 from swarm.simulation.world.manager_host import ManagerHost
 from swarm.simulation.world.routers import Router
 from swarm.worker.runtime.port import TaskRun
@@ -68,6 +73,11 @@ class Invariants:
             return cluster.machine_of(name).containers
 
         self.volumes = VolumeInvariants(mirror, disk_of)
+        self.containers = ContainerInvariants(mirror, disk_of)
+        self.data = DataInvariants(mirror, cluster)
+        self.causes = CauseInvariants(mirror)
+        self.rollbacks = RollbackInvariants(mirror)
+        self.members = MemberInvariants()
         self.transfers = TransferInvariants(self.volumes, cluster)
         self.roots = RootInvariants(cluster.machine_of)
         self.networks = NetworkInvariants()
@@ -117,6 +127,7 @@ class Invariants:
     def on_new_cluster(self, beginning: NewCluster) -> None:
         """Reset the invariant checkers after a recovery with `init --force-new-cluster`."""
         self.log.on_new_cluster(beginning)
+        check_incarnation(beginning.changes)
         self.transfers.on_new_cluster()
         for change in beginning.changes:
             self.mirror.apply_change(change)
@@ -149,8 +160,14 @@ class Invariants:
         self.access.before_entry(changes, effects)
         for check in (self.carried, self.updates, self.drains):
             check.before_entry(changes)
-        for change in changes:
-            self.mirror.apply_change(change)
+        requested = {version for _, version in effects}
+        for made in split_transactions(changes):
+            for change in made:
+                self.mirror.apply_change(change)
+            is_requested = made[0].store_version in requested
+            self.causes.check_transaction(made, is_requested=is_requested)
+            self.data.check_transaction(made, is_requested=is_requested)
+            self.rollbacks.check_transaction(made)
         check_quarantine(self._scenario, changes)
         for check in (self.tasks, self.placement, self.carried, self.volumes):
             check.check_entry(changes)
@@ -158,7 +175,7 @@ class Invariants:
         check_conditions(self.mirror, changes)
         check_autoscaling(self.mirror, self._loads, changes)
         self.drains.check_entry()
-        self.expiry.check_entry(changes, {revision for _, revision in effects})
+        self.expiry.check_entry(changes, requested)
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
         self.access.check_entry(changes)
@@ -171,6 +188,8 @@ class Invariants:
         self.schedules.check_entry(changes)
         self.networks.check_entry(changes)
         self.ports.check_entry()
+        self.containers.check_entry(changes)
+        self.members.check_entry(changes)
         self.statuses.check_entry(changes)
         self.refusals.on_applied(entry)
         for watch in self.watchers:
@@ -184,6 +203,7 @@ class Invariants:
         core = host.live_core
         store = core.store
         self.raft.on_turn(host, core, effects)
+        self.members.on_turn(host)
         self.liveness.on_turn(host, events, effects)
         self.roots.on_turn(host.name, store, effects)
         check_entries(host.name, effects)
@@ -200,6 +220,13 @@ class Invariants:
 
     def on_container_start(self, disk: Containers, task_id: str) -> None:
         self.volumes.on_start(disk, task_id)
+        self.containers.on_start(disk, task_id)
+
+    def on_discard(self, disk: Containers, volume: Volume) -> None:
+        self.data.on_discard(disk, volume)
+
+    def on_request(self, view: View, transaction: api.Transaction) -> None:
+        check_request(view, transaction)
 
     def on_link_creation(self, router: Router, run: TaskRun) -> None:
         check_start(router, run, self.networks.lost_node_ids)

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from fnmatch import fnmatchcase
 
 from swarm import api
 from swarm.manager.core.store import Store, StoreChange, StoreObject
-from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.modes import is_job
 from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.model.stacks import STACK_LABEL
 from swarm.simulation.invariants.mirror import Mirror, split_transactions
+from swarm.simulation.invariants.rights import count_spare, may_write, needs_host_access, owns
 from swarm.simulation.violation import Violation
 
 # The ids of the team's requests are TEAM.USER.NUMBER, and its services have this label.
@@ -56,32 +55,22 @@ class AccessInvariants:
             raise Violation("a revoked user changes nothing", f"{name} at {change.store_version}")
         for row in (change.old, change.new):
             stack = self._stack_of(row, is_new=row is change.new)
-            is_own = stack is None or any(fnmatchcase(stack, own) for own in user.stacks)
+            is_own = stack is None or owns(user, stack)
             if not is_own or user.role != api.USER_ROLE_DEPLOYER:
                 raise Violation("a user changes only own stacks", f"{name} changes {stack}")
         if isinstance(row := change.new, api.ServiceRevision) and is_job(row.spec):
             self._check_share(user, row.spec)
         if isinstance(row := change.new, api.ServiceRevision) and not user.host_access:
             self._confined.add((row.service_id, row.revision))
-            task = row.spec.task
-            container = task.container
-            if (
-                container.capability_add
-                or container.sysctls
-                or task.log_driver.name
-                or not task.networks
-            ):
+            if needs_host_access(row.spec.task):
                 raise Violation("a deployer gets no host access", f"{name} writes {row.id}")
+        if isinstance(row := change.new, api.ServiceRevision) and not may_write(user, row.spec):
+            raise Violation("a forbidden request is refused", f"{name} writes {row.id}")
 
     def _check_share(self, user: api.UserSpec, job: api.ServiceSpec) -> None:
-        held, free = 0, TASKS_PER_NODE_MAX * self._most_nodes
-        for spec in (job, *map(self._mirror.spec_of, self._mirror.services.values())):
-            stack = spec.annotations.labels.get(STACK_LABEL, "")
-            free -= spec.replicated_job.total_completions
-            if any(fnmatchcase(stack, own) for own in user.stacks):
-                held += spec.replicated_job.total_completions
-        if held > free:
-            raise Violation("a deployer leaves as much as it takes", f"{held} taken, {free} left")
+        specs = (job, *map(self._mirror.spec_of, self._mirror.services.values()))
+        if (spare := count_spare(user, specs, self._most_nodes)) < 0:
+            raise Violation("a deployer leaves as much as it takes", f"{-spare} too few are left")
 
     def _stack_of(self, row: StoreObject | None, *, is_new: bool) -> str | None:
         """Return a row's stack, or None if another row of the transaction decides."""

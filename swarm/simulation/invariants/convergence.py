@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 from swarm import api
@@ -17,6 +18,7 @@ from swarm.simulation.invariants import CheckedCluster, files, ingress
 from swarm.simulation.invariants.conditions import without_clock
 from swarm.simulation.invariants.quarantine import quarantine_problem
 from swarm.simulation.invariants.releases import MIGRATION
+from swarm.simulation.invariants.rollbacks import release_problem
 from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
 from swarm.simulation.invariants.terms import (
@@ -31,6 +33,8 @@ from swarm.simulation.world.manager_host import ManagerHost
 # The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
 # the last snapshot are kept for slow followers.
 _LOG_SNAPSHOTS_MAX = 4
+# A replica may keep a few tasks beyond the history limit, such as its last failed run.
+_EXTRA_TASKS_MAX = 2
 
 
 def why_not_converged(cluster: CheckedCluster) -> str | None:
@@ -42,6 +46,8 @@ def why_not_converged(cluster: CheckedCluster) -> str | None:
         _transfers_problem(cluster, leader.store)
         or _managers_problem(cluster, leader)
         or _tasks_problem(cluster, leader.store)
+        or release_problem(leader.store, leader.now_ns())
+        or _leftovers_problem(cluster, leader.store)
     )
     for find_problem in cluster.checks_at_rest:
         problem = problem or find_problem(leader)
@@ -107,6 +113,20 @@ def _tasks_problem(cluster: CheckedCluster, store: Store) -> str | None:
         if not (is_desired_running(task) or is_terminal(task) or is_frozen):
             return f"task {short_id(task.id)} is not stopped: {state(task.status.state)}"
     return _nodes_problem(store) or _machines_problem(cluster, store)
+
+
+def _leftovers_problem(cluster: CheckedCluster, store: Store) -> str | None:
+    """Describe history that the managers should have deleted, or return None."""
+    released = {one.service_id for row in store.rows(api.Release) for one in row.services}
+    for row in store.rows(api.ServiceRevision):
+        if store.service(row.service_id) is None and row.service_id not in released:
+            return f"revision {row.id} outlives its service"
+    for service in store.services():
+        counts = Counter(map(slot_key, store.tasks_of_service(service.id)))
+        surplus = max(counts.values(), default=0) - cluster.scenario.task_history_limit
+        if surplus > _EXTRA_TASKS_MAX and not service.HasField("quarantine"):
+            return f"service {service.name} keeps {surplus} tasks too many"
+    return None
 
 
 def _about_to_end(service: api.Service, store: Store) -> str | None:

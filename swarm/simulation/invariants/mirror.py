@@ -23,6 +23,8 @@ class Mirror:
         # Keep two versions of each node, because the leader may have acted on the previous one.
         self.nodes: dict[str, list[api.Node]] = {}
         self.tasks: dict[SlotKey, dict[str, api.Task]] = defaultdict(dict)
+        # The last version of every task, even if it was deleted.
+        self.task_by_id: dict[str, api.Task] = {}
         # The tasks that should be running, oldest first, keyed by service ID and replica slot.
         self.desired: dict[str, dict[SlotKey, dict[str, api.Task]]] = defaultdict(dict)
 
@@ -41,7 +43,7 @@ class Mirror:
     def apply_change(self, change: StoreChange) -> None:
         match change.old, change.new:
             case _, api.Task() as task:
-                self.tasks[slot_key(task)][task.id] = task
+                self.tasks[slot_key(task)][task.id] = self.task_by_id[task.id] = task
                 if is_desired_running(task):
                     self.desired_in_slot(task)[task.id] = task
                 else:

@@ -18,6 +18,7 @@ from swarm.simulation.invariants.mirror import Mirror, created_tasks, task_updat
 from swarm.simulation.invariants.terms import (
     add_resources,
     allows_access,
+    is_down,
     keeps_tasks,
     run_the_same,
     suits,
@@ -86,6 +87,11 @@ class PlacementInvariants:
                 "constraints hold, and no task goes to a drained node",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
             )
+        if len(rows) > 1 and all(is_down(row) or _is_paused(row) for row in rows):
+            raise Violation(
+                "no task goes to a node that is down or paused",
+                f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
+            )
         if rows and not any(self._has_room(row, task) for row in rows):
             raise Violation(
                 "no node is overcommitted",
@@ -143,6 +149,10 @@ class PlacementInvariants:
             raise Violation(
                 "a named resource belongs to one task", f"{twice[0]} on {node_id} was given twice"
             )
+
+
+def _is_paused(node: api.Node) -> bool:
+    return node.spec.availability == api.NODE_AVAILABILITY_PAUSE
 
 
 def _holds_resources(task: api.Task) -> bool:

@@ -35,7 +35,6 @@ class VolumeInvariants:
     def __init__(self, mirror: Mirror, disk_of: Callable[[str], Containers]) -> None:
         self._mirror = mirror
         self._disk_of = disk_of
-        self._task_by_id: dict[str, api.Task] = {}
         self._written_by_task_id: defaultdict[str, list[_Row]] = defaultdict(list)
         self._acknowledged_by_owner: defaultdict[Hashable, list[_Row]] = defaultdict(list)
         # Users have given up these tasks' rows in these volumes, including rows not yet written.
@@ -57,7 +56,6 @@ class VolumeInvariants:
                 self._give_up(change.new)
 
     def _track_task(self, task: api.Task, *, is_deleted: bool) -> None:
-        self._task_by_id[task.id] = task
         if task.status.state >= api.TASK_STATE_ASSIGNED:
             self._assigned_at.setdefault(task.id, self._entries)
         if is_deleted or not is_desired_running(task):
@@ -74,7 +72,7 @@ class VolumeInvariants:
 
     def _give_up(self, record: api.VolumeRecord) -> None:
         disk = self._disk_of(record.node_id).volumes
-        for task in self._task_by_id.values():
+        for task in self._mirror.task_by_id.values():
             if task.node_id and self._disk_of(task.node_id).volumes is disk:
                 self._given_up.add((task.id, record.name))
         if record.name in disk:  # A move may have brought rows from other disks.
@@ -87,7 +85,7 @@ class VolumeInvariants:
 
     def on_start(self, disk: Containers, task_id: str) -> None:
         """Check the volumes of a container that starts, and write its row to them."""
-        task = self._task_by_id.get(task_id)
+        task = self._mirror.task_by_id.get(task_id)
         if task is None:
             return
         for volume in disk.written_by(task_id):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
@@ -13,7 +14,9 @@ from swarm.model.settings import SCHEDULE
 from swarm.model.stacks import STACK_LABEL
 from swarm.simulation.invariants.access import DOMAIN_RULE, STACKS, TEAM
 from swarm.simulation.workloads import specs
+from swarm.simulation.workloads.probes import PRIVATE_TEXT, Probes
 from swarm.simulation.world import control
+from swarm.simulation.world.agent_checks import SECRET_MARK
 from swarm.simulation.world.cluster import Cluster
 from swarm.simulation.world.loop import Wait, spawn
 
@@ -42,6 +45,10 @@ class Team:
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
+        for stack_name in STACKS:
+            spawn(
+                loop, self._write(_ADMIN, f"prepares {stack_name}", partial(_prepare, stack_name))
+            )
         # All stacks ask for the same domain at the same moment.
         requests = [self._draw_request(name, "deploys", wants_domain=True) for name in STACKS]
         for one in [spawn(loop, self._write(_ADMIN, *request)) for request in requests]:
@@ -53,13 +60,16 @@ class Team:
             stacks = rng.choice(_GRANTS)
             host_access = role == api.USER_ROLE_DEPLOYER and rng.random() < 0.2
             user = yield from self._create_user(role, stacks, host_access=host_access)
+            self._probe(user)
             while user is not None and loop.now < until and rng.random() < 0.9:
-                yield from self._write(rng.choice((user, user, _ADMIN)), *self._draw_request())
+                request = self._draw_request(rng.choice(("", stacks[0].replace("*", "1"))))
+                yield from self._write(rng.choice((user, user, _ADMIN)), *request)
                 # The managers' API lets deployers' changes take turns, and it isn't simulated.
                 if rng.random() < 0.3 and loop.now > self._late_until:
                     yield from self._hoard(user, rng.choice(STACKS), rng.choice((0.3, 0.45, 0.9)))
                 yield rng.expovariate(2.5)
             if user is not None:
+                self._probe(user)
                 yield from self._revoke(user)
         yield _TIMEOUT_S  # The requests that were sent in parallel have ended by then.
         yield max(0.0, self._late_until - loop.now)
@@ -72,7 +82,10 @@ class Team:
         """Return the caller of a new user, or None if the cluster doesn't answer."""
         name = f"u{self._requests}"
         spec = api.UserSpec(role=role, stacks=stacks, host_access=host_access)
-        spec.domains.extend(["*"] if role == api.USER_ROLE_DEPLOYER else [])
+        if role == api.USER_ROLE_DEPLOYER:
+            spec.domains.append("*.example")
+            spec.networks.append(f"{self._rng.choice(STACKS)}_net")
+            spec.ports.add(first=9000, last=9001)
         spec.annotations.name = name
 
         def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
@@ -85,6 +98,11 @@ class Team:
             return None
         key = found.answer.id
         return api.Caller(kind=api.CALLER_KIND_USER, who=name, user_id=key, token_id=name)
+
+    def _probe(self, caller: api.Caller | None) -> None:
+        host = self._cluster.pick_manager(self._rng)
+        if host and caller and (user := host.store.get(api.User, caller.user_id)):
+            Probes(host.store, user, self._rng).check_all()
 
     def _revoke(self, user: api.Caller) -> control.Steps:
         """Remove the user or the token, while some of the user's requests are under way."""
@@ -99,7 +117,9 @@ class Team:
         for _ in range(3):
             spawn(loop, self._write(user, *self._draw_request()))
             yield self._rng.uniform(0.0, 0.002)
-        yield Wait(revocation.done)
+        if isinstance((yield Wait(revocation.done)), control.Done):
+            self._cluster.stories.reach("users", "revoked")
+            yield from self._write(user, *self._draw_request())
 
     def _hoard(self, user: api.Caller, stack_name: str, part: float) -> control.Steps:
         """Ask for a part of all replicas that the cluster can have, with a job that never runs."""
@@ -127,7 +147,10 @@ class Team:
         spec.replicated.replicas = rng.randint(1, 2)
         spec.task.container.image = f"image:{rng.randrange(3)}"
         spec.task.networks.add(network_id=NONE)
-        if rng.random() < 0.4:
+        spec.task.container.env.append(f"PASSWORD={PRIVATE_TEXT}")
+        if rng.random() < 0.2:
+            spec.task.container.secrets.add(secret_name=f"{rng.choice(STACKS)}_key")
+        if rng.random() < 0.3:
             rng.choice(_WAYS_OUT)(spec)
         if wants_domain or rng.random() < 0.2:
             spec.annotations.labels[f"traefik.http.routers.{name}.rule"] = DOMAIN_RULE
@@ -158,7 +181,19 @@ class Team:
             outcome = yield Wait(one.done)
             if isinstance(outcome, control.NotKnown):
                 self._late_until = self._cluster.loop.now + control.DEADLINE_S
+            elif caller.user_id:
+                step = "deployed" if isinstance(outcome, control.Done) else "refused"
+                self._cluster.stories.reach("users", step)
         return sent[0].done.value
+
+
+def _prepare(stack_name: str, view: View, ids: Ids, now_ns: int) -> api.Transaction:
+    """Give a stack a secret, a config and a network, which other stacks' users then ask for."""
+    request, key = api.DeployStackRequest(name=stack_name), f"{stack_name}_key"
+    request.secrets.add(data=SECRET_MARK + key.encode()).annotations.name = key
+    request.configs.add(data=PRIVATE_TEXT.encode()).annotations.name = f"{stack_name}_site"
+    request.networks.add().annotations.name = f"{stack_name}_net"
+    return stack.deploy(view, request, ids, now_ns, TEAM)[0]
 
 
 def _remove_all(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:

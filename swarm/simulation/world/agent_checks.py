@@ -10,7 +10,7 @@ from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 from swarm.worker.core.state_machine import AgentCore
-from swarm.worker.core.task import Phase
+from swarm.worker.core.task import Phase, TaskStateMachine
 from swarm.worker.runtime.port import TaskFile, TaskRun
 
 # Each secret or config holds a mark and its own name, so leaked or swapped data is easy to detect.
@@ -90,6 +90,17 @@ def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
         raise Violation(
             "an agent gives only the host access that it allows",
             f"task {short_id(run.task_id)} gets {missing} on {name}",
+        )
+
+
+def check_stop(life: TaskStateMachine, grace_s: float, signal: str) -> None:
+    """Check that only a user changes a task's stop signal, or extends its grace period."""
+    if life.spec is None or life.task.HasField("stop"):
+        return
+    if signal or grace_s > life.spec.task.container.stop_grace_period_ns / 1e9 + 0.01:
+        raise Violation(
+            "a task stops with its own signal and grace period",
+            f"task {short_id(life.id)} gets {signal!r} and {grace_s:g} s",
         )
 
 

@@ -17,6 +17,7 @@ from swarm.simulation.world.agent_checks import (
     check_held,
     check_not_complete,
     check_row,
+    check_stop,
 )
 from swarm.simulation.world.containers import Containers
 from swarm.simulation.world.loop import Restartable
@@ -358,7 +359,9 @@ class AgentHost(Restartable):
                 containers.wait(task_id, self._submit_soon)
             case effects.WatchHealth(task_id):
                 self._submit_after(*containers.watch_health(task_id, self._submit_soon))
-            case effects.Stop(task_id, grace_s):
+            case effects.Stop(task_id, grace_s, signal):
+                assert self.core is not None, "it asks for this"
+                check_stop(self.core.tasks[task_id], grace_s, signal)
                 self._check_grace(task_id, grace_s)
                 delay = containers.stop_takes_s(grace_s)
                 self.cluster.loop.after(delay, self._finish_stop, self.epoch, task_id)

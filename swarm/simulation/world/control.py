@@ -141,6 +141,7 @@ def _commit_locally(host: ManagerHost, request: Change) -> Steps:
 
 
 def _propose_attempt(host: ManagerHost, transaction: api.Transaction) -> Steps:
+    host.cluster.observer.on_request(host.store, transaction)
     answer = yield Wait(host.submit_request(lambda token: ev.Propose(token, transaction)))
     if answer.result is None:
         raise Unavailable(answer.refused or "leadership changed while it was under way")

@@ -248,6 +248,7 @@ class StepRunner:
         for name in step.volumes:
             volume = self._disk.volumes.get(name)
             if volume is not None and not (step.discard.only_if_empty and volume.rows):
+                self._cluster.observer.on_discard(self._disk, volume)
                 self._disk.remove_volumes([name])
             if name in self._disk.volumes:
                 raise _StepFailed("the volume has files, or is in use")
