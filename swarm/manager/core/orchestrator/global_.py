@@ -77,7 +77,7 @@ def _reconcile_up_node(
 ) -> None:
     config = config_of(service, spec)
     fits = why_unfit(node, ctx.demand(service.id, ctx.target_revision(key))) is None
-    tasks = keep_in_place(ctx, service, tasks)
+    tasks = keep_in_place(ctx, service, slots.cancel_overlap(ctx, service, config, tasks))
     current = slots.newest_desired(tasks)
     if current is not None:
         slots.stop_older(ctx, service, config, current, tasks)

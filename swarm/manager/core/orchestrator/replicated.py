@@ -103,7 +103,8 @@ def reconcile_slot(
         return
     config = config_of(service, spec)
     slots.clean_up_stopped(ctx, tasks)
-    tasks = keep_in_place(ctx, service, drain.cancel_move(ctx, tasks))
+    tasks = slots.cancel_overlap(ctx, service, config, drain.cancel_move(ctx, tasks))
+    tasks = keep_in_place(ctx, service, tasks)
     current = slots.newest_desired(tasks)
     if current is not None:
         slots.stop_older(ctx, service, config, current, tasks)

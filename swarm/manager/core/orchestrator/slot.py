@@ -13,6 +13,7 @@ orchestrators choose an action for each task from its state:
     current  evicted (see eviction.py)          replace immediately          replace_task
     current  outdated only in its placement     relabel, keep running        keep_in_place
     current  outdated, next in the update       replace with new revision    update_task
+    current  starts first, order is stop-first  stop, keep the older task    cancel_overlap
     current  next in a rolling drain            start a second task          drain.start_move
     older    its replacement isn't running yet  keep (start-first or drain)  stop_older
     older    its successor isn't prepared yet   keep (stop-first)            stop_older
@@ -159,6 +160,24 @@ def clean_up_stopped(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
             ctx.orphan_task(task)
 
 
+def cancel_overlap(
+    ctx: PassContext, service: api.Service, config: api.UpdateConfig, tasks: Sequence[api.Task]
+) -> Sequence[api.Task]:
+    """Stop a start-first successor if the order is now stop-first. Return the replica's tasks.
+
+    The outdated task keeps serving until the new update reaches it.
+    """
+    current = newest_desired(tasks)
+    if current is None or config.order == api.UPDATE_ORDER_START_FIRST:
+        return tasks
+    for old in (task for task in tasks if task.revision != service.task_revision):
+        is_serving = old.status.state == api.TASK_STATE_RUNNING
+        if is_serving and current.replaces != old.id and _covers_update(ctx, old, current):
+            stop_task(ctx, current)
+            return tasks_of(ctx, slot_key(current))
+    return tasks
+
+
 def stop_older(
     ctx: PassContext,
     service: api.Service,
@@ -175,7 +194,7 @@ def stop_older(
     covering = [
         task
         for task in older
-        if _covers_update(ctx, config, task, current)
+        if (config.order == api.UPDATE_ORDER_START_FIRST and _covers_update(ctx, task, current))
         or _awaits_successor(ctx, task, current)
         or _is_rollback_target(ctx, service, task, current)
         or covers_drain(ctx, task, current)
@@ -413,16 +432,13 @@ def _stopped_at_ns(ctx: PassContext, task: api.Task) -> float:
     return ctx.work_queue.stop_deadline_ns(task.id, grace_ns + STOP_WAIT_NS, ctx.now_ns)
 
 
-def _covers_update(
-    ctx: PassContext, config: api.UpdateConfig, old: api.Task, current: api.Task
-) -> bool:
+def _covers_update(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
     """Return True if a start-first update keeps `old` running until `current` has started.
 
     A task that is held at READY would never start, and would only take the room of `current`.
     """
     return (
-        config.order == api.UPDATE_ORDER_START_FIRST
-        and old.desired_state == api.TASK_STATE_RUNNING
+        old.desired_state == api.TASK_STATE_RUNNING
         and not old.outgoing
         and old.revision != current.revision
         and not never_assigned(old)

@@ -1,5 +1,7 @@
 """Regression tests from the simulator: overlapping updates, clock skew and rejected proposals."""
 
+import pytest
+
 from swarm import api
 
 SECOND = 1_000_000_000
@@ -44,6 +46,29 @@ def test_start_first_updates_in_a_row_keep_one_old_task(cluster):
     live = cluster.live("web")
     assert [task.revision for task in live] == [1, 3], "of the two old ones, the one that runs"
     assert live[0].id == first.id
+
+
+@pytest.mark.parametrize("mode", ["replicated", "global_service"])
+@pytest.mark.parametrize("last_image", ["nginx:2", "nginx:3"])
+def test_change_to_stop_first_keeps_old_tasks_running(cluster, mode, last_image):
+    def spec_with(image, order):
+        spec = cluster.spec(replicas=3, image=image)
+        getattr(spec, mode).SetInParent()
+        spec.update.CopyFrom(api.UpdateConfig(order=order))
+        return spec
+
+    cluster.create_service("web", spec_with("nginx:1", api.UPDATE_ORDER_START_FIRST))
+    cluster.obey()
+    old_ids = {task.id for task in cluster.running("web")}
+    cluster.update_service("web", spec_with("nginx:2", api.UPDATE_ORDER_START_FIRST))
+
+    cluster.update_service("web", spec_with(last_image, api.UPDATE_ORDER_STOP_FIRST))
+
+    due = [task for task in cluster.tasks("web") if task.desired_state == api.TASK_STATE_RUNNING]
+    assert {task.id for task in due} == old_ids
+    cluster.obey()
+    newest = cluster.store.service("web").task_revision
+    assert [task.revision for task in cluster.running("web")] == [newest] * len(old_ids)
 
 
 def test_start_first_stops_an_old_task_that_waits_to_start(cluster):
