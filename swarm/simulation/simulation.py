@@ -27,6 +27,7 @@ from swarm.simulation.workloads.finishers import CLIENT_WORKLOADS, Finisher
 from swarm.simulation.workloads.notices import Receiver
 from swarm.simulation.workloads.outcomes import Outcomes
 from swarm.simulation.workloads.releases import ReleaseUser
+from swarm.simulation.workloads.reports import check_reports
 from swarm.simulation.workloads.restores import ClusterBackups
 from swarm.simulation.workloads.stack_backups import StackOwner
 from swarm.simulation.workloads.standalone import ContainerUser
@@ -153,6 +154,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     if scenario.has_networks:
         _restart_idle_agent(cluster)
     _remove_poisoned(cluster)
+    check_reports(cluster)
     cluster.invariants.history.check_linearizable()
     for host in cluster.managers():
         check_indexes(host.store)

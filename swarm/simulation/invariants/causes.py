@@ -103,16 +103,24 @@ class CauseInvariants:
         if spec.task.restart.condition != api.RESTART_CONDITION_ANY:
             return
         if others := mirror.desired_in_slot(task).values():
-            needed = api.TASK_STATE_READY if task.outgoing else api.TASK_STATE_RUNNING
-            # A successor may need the address that the task has.
-            if any(t.status.state >= needed or (task.addresses and not t.node_id) for t in others):
-                return
-            raise Violation("a task runs until its successor is prepared", _describe(task))
-        left = sum(map(bool, mirror.desired[service.id].values()))
-        if (not task.slot and all(terms.suits(n, spec) for n in mirror.nodes[task.node_id])) or (
-            task.slot and max(left + 1, task.slot) <= replicas_of(service, spec)
-        ):
+            if not any(self._takes_over(other, task) for other in others):
+                raise Violation("a task runs until its successor is prepared", _describe(task))
+            return
+        if task.slot:
+            left = sum(map(bool, mirror.desired[service.id].values()))
+            is_needed = max(left + 1, task.slot) <= replicas_of(service, spec)
+        else:
+            is_needed = all(terms.suits(node, spec) for node in mirror.nodes[task.node_id])
+        if is_needed:
             raise Violation("no task is stopped without a cause", _describe(task))
+
+    def _takes_over(self, successor: api.Task, task: api.Task) -> bool:
+        state = successor.status.state
+        if state < api.TASK_STATE_ASSIGNED:
+            # A small network may have no address for the successor until the task stops.
+            is_waiting = successor.desired_state == api.TASK_STATE_READY
+            return is_waiting and bool(self._mirror.spec_of(successor).task.networks)
+        return state >= (api.TASK_STATE_READY if task.outgoing else api.TASK_STATE_RUNNING)
 
     def _check_restart(self, ended: api.Task, created: Sequence[api.Task]) -> None:
         spec = self._mirror.spec_of(ended)

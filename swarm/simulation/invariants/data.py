@@ -16,7 +16,7 @@ from swarm.simulation.world.containers import Containers, Volume
 from swarm.simulation.world.repositories import Snapshot
 
 _KEPT = "only a command about data deletes data"
-_SHOWN = "a backup that we show is there"
+SHOWN = "a backup that we show is there"
 # An anonymous volume stays for a week, but the leaders' clocks can differ by hours.
 _KEPT_MIN_NS = (7 * 24 - 3) * NS_PER_HOUR
 
@@ -82,14 +82,14 @@ class DataInvariants:
         for snapshot in self._cluster.repositories.history:
             if snapshot.backup.id == backup_id:
                 return snapshot
-        raise Violation(_SHOWN, f"nobody has uploaded {backup_id}")
+        raise Violation(SHOWN, f"nobody has uploaded {backup_id}")
 
     def _check_backup(self, record: api.VolumeRecord) -> None:
         status, name, repositories = record.backup, record.name, self._cluster.repositories
         last = self._find_snapshot(status.last.id)
         listed = repositories.list_snapshots(status.target_name, status.repository)
         if last not in listed or name not in last.volume_by_name:
-            raise Violation(_SHOWN, f"{status.last.id} of {record.id}")
+            raise Violation(SHOWN, f"{status.last.id} of {record.id}")
         # Tasks only add rows, so a later backup of the same data has all rows of an earlier one.
         for earlier in repositories.history[: repositories.history.index(last)]:
             old = earlier.volume_by_name.get(name)

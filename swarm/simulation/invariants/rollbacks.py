@@ -21,6 +21,7 @@ from swarm.simulation.world.containers import JOB_IMAGE
 
 _SPARED = "clean-ups spare what a rollback needs"
 _AGREES = "a release's result agrees with what ran"
+_RESTORED = "a rollback gives the earlier release's specs"
 _KEPT_RELEASES = 10
 
 
@@ -77,7 +78,7 @@ class RollbackInvariants:
             return
         target = self._releases_by_stack[release.stack][release.rollback_to]
         if self._list_specs(release) != self._list_specs(target):
-            raise Violation("a rollback gives the earlier release's specs", release.id)
+            raise Violation(_RESTORED, release.id)
         if target.result.state == api.RELEASE_STATE_SUCCEEDED:
             self._restored_jobs |= {
                 (r.service_id, r.revision) for r in written if _runs_once(r.spec)
@@ -141,6 +142,32 @@ class RollbackInvariants:
 
 def _runs_once(spec: api.ServiceSpec) -> bool:
     return spec.task.container.image == JOB_IMAGE and not has_schedule(spec)
+
+
+def check_deployment(view: View, request: api.DeployStackRequest, made: api.Transaction) -> None:
+    """Check that the stack has the requested services once the transaction is applied."""
+    spec_by_id = {row.id: view.current_spec(row.id) for row in view.services_of_stack(request.name)}
+    wanted = {} if request.prune else dict(map(_summarize, spec_by_id.values()))
+    wanted.update(map(_summarize, request.services))
+    for change in made.changes:
+        spec_by_id.pop(change.delete.id, None)
+        if (row := change.create.service_revision).id:
+            spec_by_id[row.service_id] = row.spec
+    if (found := dict(map(_summarize, spec_by_id.values()))) != wanted:
+        raise Violation("a deployment gives the requested specs", f"{found} instead of {wanted}")
+
+
+def _summarize(spec: api.ServiceSpec) -> tuple[str, object]:
+    container = spec.task.container
+    return spec.annotations.name, (container.image, replicas_in(spec), dict(container.labels))
+
+
+def check_target(view: View, request: api.RollbackStackRequest, chosen: int) -> None:
+    """Check that a rollback without a number returns to the last earlier release that worked."""
+    earlier = view.releases_of(request.name)[:-1]
+    good = (one.number for one in earlier if one.result.state == api.RELEASE_STATE_SUCCEEDED)
+    if chosen != (request.to or max(good, default=0)):
+        raise Violation(_RESTORED, f"{request.name} returns to release {chosen}")
 
 
 def release_problem(view: View, now_ns: int) -> str | None:

@@ -7,6 +7,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import releases, stack_rollback
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.releases import MIGRATION, STACK, release_of
+from swarm.simulation.invariants.rollbacks import check_target
 from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.pursuit import (
@@ -118,7 +119,9 @@ class ReleaseUser(StackUser):
         request = api.RollbackStackRequest(name=STACK, to=to)
 
         def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
-            return stack_rollback.rollback(view, request, ids, now_ns, STACK)[0]
+            transaction, answer = stack_rollback.rollback(view, request, ids, now_ns, STACK)
+            check_target(view, request, answer.rollback_to)
+            return transaction
 
         def has_target(view: View) -> bool:
             kept = view.releases_of(STACK)

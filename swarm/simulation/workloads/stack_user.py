@@ -1,7 +1,9 @@
 """The base of the simulated users who each deploy one stack."""
 
 from swarm import api
+from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import stack
+from swarm.simulation.invariants.rollbacks import check_deployment
 from swarm.simulation.workloads.pursuit import (
     must_succeed,
 )
@@ -25,13 +27,13 @@ class StackUser:
         for used in (one for spec in services for one in spec.task.container.secrets):
             secret = request.secrets.add(data=SECRET_MARK + used.file.name.encode())
             secret.annotations.name = used.secret_name
-        return self._write(
-            must_succeed(
-                lambda view, ids, now_ns: stack.deploy(view, request, ids, now_ns, self._name)[0]
-            ),
-            "deploys",
-            *words,
-        )
+
+        def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
+            transaction, _ = stack.deploy(view, request, ids, now_ns, self._name)
+            check_deployment(view, request, transaction)
+            return transaction
+
+        return self._write(must_succeed(build), "deploys", *words)
 
     def _write(self, build: control.Build, *words: str) -> control.Steps:
         """Send a request, and note it in the trace with `words`."""

@@ -15,6 +15,7 @@ from swarm.model.stacks import STACK_LABEL
 from swarm.simulation.invariants.access import DOMAIN_RULE, STACKS, TEAM
 from swarm.simulation.workloads import specs
 from swarm.simulation.workloads.probes import PRIVATE_TEXT, Probes
+from swarm.simulation.workloads.pursuit import next_steps
 from swarm.simulation.world import control
 from swarm.simulation.world.agent_checks import SECRET_MARK
 from swarm.simulation.world.cluster import Cluster
@@ -40,39 +41,34 @@ class Team:
         self._rng = cluster.streams.of("users")
         self._caller = control.Caller(cluster, TEAM, self._rng, _TIMEOUT_S)
         self._requests = 0
-        # An unanswered request may still take effect until this time.
-        self._late_until = 0.0
 
     def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
-        for stack_name in STACKS:
-            spawn(
-                loop, self._write(_ADMIN, f"prepares {stack_name}", partial(_prepare, stack_name))
-            )
         # All stacks ask for the same domain at the same moment.
         requests = [self._draw_request(name, "deploys", wants_domain=True) for name in STACKS]
         for one in [spawn(loop, self._write(_ADMIN, *request)) for request in requests]:
             yield Wait(one.done)
         for stack_name in STACKS:
+            yield from self._write(_ADMIN, f"prepares {stack_name}", partial(_prepare, stack_name))
             yield from self._write(_ADMIN, *self._draw_request(stack_name, "deploys"))
-        while loop.now < until:
+        for _ in next_steps(self._cluster, "users", rng, until):
             role = api.USER_ROLE_DEPLOYER if rng.random() < 0.9 else api.USER_ROLE_VIEWER
             stacks = rng.choice(_GRANTS)
             host_access = role == api.USER_ROLE_DEPLOYER and rng.random() < 0.2
             user = yield from self._create_user(role, stacks, host_access=host_access)
             self._probe(user)
-            while user is not None and loop.now < until and rng.random() < 0.9:
+            while user is not None and rng.random() < (0.9 if loop.now < until else 0.6):
                 request = self._draw_request(rng.choice(("", stacks[0].replace("*", "1"))))
                 yield from self._write(rng.choice((user, user, _ADMIN)), *request)
                 # The managers' API lets deployers' changes take turns, and it isn't simulated.
-                if rng.random() < 0.3 and loop.now > self._late_until:
+                if rng.random() < 0.3 and not self._caller.has_open_write:
                     yield from self._hoard(user, rng.choice(STACKS), rng.choice((0.3, 0.45, 0.9)))
                 yield rng.expovariate(2.5)
             if user is not None:
                 self._probe(user)
                 yield from self._revoke(user)
-        yield _TIMEOUT_S  # The requests that were sent in parallel have ended by then.
-        yield max(0.0, self._late_until - loop.now)
+        while self._caller.has_open_write:
+            yield 0.2
         while not isinstance((yield from self._write(_ADMIN, "ends", _remove_all)), control.Done):
             yield 0.5
 
@@ -114,9 +110,12 @@ class Team:
 
         removes_token, loop = self._rng.random() < 0.5, self._cluster.loop
         revocation = spawn(loop, self._write(_ADMIN, f"revokes {user.who}", build))
+        racing: list[Wait] = []
         for _ in range(3):
-            spawn(loop, self._write(user, *self._draw_request()))
+            racing.append(Wait(spawn(loop, self._write(user, *self._draw_request())).done))
             yield self._rng.uniform(0.0, 0.002)
+        while racing:
+            yield racing.pop()
         if isinstance((yield Wait(revocation.done)), control.Done):
             self._cluster.stories.reach("users", "revoked")
             yield from self._write(user, *self._draw_request())
@@ -148,7 +147,7 @@ class Team:
         spec.task.container.image = f"image:{rng.randrange(3)}"
         spec.task.networks.add(network_id=NONE)
         spec.task.container.env.append(f"PASSWORD={PRIVATE_TEXT}")
-        if rng.random() < 0.2:
+        if not verb and rng.random() < 0.2:
             spec.task.container.secrets.add(secret_name=f"{rng.choice(STACKS)}_key")
         if rng.random() < 0.3:
             rng.choice(_WAYS_OUT)(spec)
@@ -179,9 +178,7 @@ class Team:
         sent = [spawn(self._cluster.loop, self._caller.write(change)) for _ in range(copies)]
         for one in sent:
             outcome = yield Wait(one.done)
-            if isinstance(outcome, control.NotKnown):
-                self._late_until = self._cluster.loop.now + control.DEADLINE_S
-            elif caller.user_id:
+            if caller.user_id and not isinstance(outcome, control.NotKnown):
                 step = "deployed" if isinstance(outcome, control.Done) else "refused"
                 self._cluster.stories.reach("users", step)
         return sent[0].done.value
