@@ -36,7 +36,7 @@ from swarm.simulation.workloads import specs
 
 # The team puts this into variables and configs.
 PRIVATE_TEXT = "hunter2"
-_ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
+ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
 # Services that aren't jobs have fewer replicas than this in total.
 _REPLICAS_MAX = 100
 _BIND_OPTIONS = "{key: 'device' value: '/'}, {key: 'type' value: 'none'}, {key: 'o' value: 'bind'}"
@@ -123,7 +123,7 @@ class Probes:
     def _try_change(self, build: Callable[[], api.Transaction], is_allowed: bool) -> None:
         try:
             transaction = build()
-            requests.check_transaction(self._store, _ADMIN, transaction)
+            requests.check_transaction(self._store, ADMIN, transaction)
         except InvalidRequest:
             return  # Nobody could do this now.
         check = partial(requests.check_transaction, self._store, self._user, transaction)

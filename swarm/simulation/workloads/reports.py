@@ -1,13 +1,21 @@
-"""Reads the reports of a cluster at rest, and compares them with its machines and repositories."""
+"""Asks a cluster at rest for reports and plans, and compares them with what it really has."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from swarm import api
+from swarm.manager.core import requests
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate.service import update
 from swarm.manager.core.volumes.coverage import judge_coverage
-from swarm.model.modes import is_per_node
-from swarm.simulation.invariants.data import SHOWN
+from swarm.model.messages import copy_with
+from swarm.model.modes import is_per_node, with_replicas
+from swarm.simulation.invariants.data import SHOWN, check_request
 from swarm.simulation.violation import Violation
+from swarm.simulation.workloads.probes import ADMIN
 from swarm.simulation.world.cluster import Cluster
 
 
@@ -26,8 +34,24 @@ def check_reports(cluster: Cluster) -> None:
                     "explain agrees with what runs",
                     f"{service.name} has {count} containers, not {answer.running}/{answer.wanted}",
                 )
+        _plan_harmful_updates(store, service)
     for record in store.rows(api.VolumeRecord):
         _check_coverage(cluster, record, judge_coverage(store, record, now_ns))
+
+
+def _plan_harmful_updates(store: Store, service: api.Service) -> None:
+    """Ask for a second writer, for an empty volume and for no volume, as `--plan` would."""
+    spec = store.current_spec(service.id)
+    if not spec.task.container.mounts:
+        return
+    emptied, bare = copy_with(spec), copy_with(spec)
+    emptied.task.container.mounts[0].source = "empty"
+    del bare.task.container.mounts[0]
+    for new in (with_replicas(spec, 2), emptied, bare):
+        with suppress(InvalidRequest):
+            transaction = update(store, service.id, 0, new, "planner")
+            requests.check_transaction(store, ADMIN, transaction)
+            check_request(store, transaction)
 
 
 def _check_coverage(cluster: Cluster, record: api.VolumeRecord, shown: api.Coverage) -> None:
