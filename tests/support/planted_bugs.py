@@ -17,6 +17,7 @@ class Bug:
 
 CONVERGES = "the cluster converges"
 OVERLAP = "no two tasks of a slot run at once when the order is stop-first"
+PREPARED = "a task runs until its successor is prepared"
 UNROUTED = "connections go only to tasks with a route"
 WITH_DATA = "a task sees all acknowledged writes"
 MOVED = "a move loses no write"
@@ -66,7 +67,7 @@ UPDATED = ("an update respects its parallelism", CONVERGES)
 
 # The bugs that seeds rarely find are in bug_scripts.py.
 BUGS = {
-    "only-new-row-checked": Bug("a user changes only own stacks", recipe="users"),
+    "only-new-row-checked": Bug("a forbidden request is refused", recipe="users"),
     "domain-race-ignored": Bug("a domain belongs to one stack", recipe="users"),
     "user-without-precondition": Bug("a revoked user changes nothing", recipe="users"),
     "retry-recorded-again": Bug("each change has one audit record", recipe="users"),
@@ -89,10 +90,14 @@ BUGS = {
         "an agent gives only the host access that it allows", recipe="host_access"
     ),
     "any-acknowledgement-counts": Bug(*ACKNOWLEDGED, recipe="delay drop updates"),
-    "assigned-anew": Bug(*STARTED, recipe="agent_crash jobs leader_kill task_failures"),
+    "assigned-anew": Bug(
+        *STARTED, "a task's status is true", recipe="agent_crash jobs leader_kill task_failures"
+    ),
     "build-link-removed": Bug("a running task keeps its links", recipe="builds"),
     "canary-spreads": Bug(CANARY, recipe="canaries"),
-    "carried-anywhere": Bug("a task kept in place matches the new spec", recipe="placement"),
+    "carried-anywhere": Bug(
+        "a task kept in place matches the new spec", PREPARED, recipe="placement"
+    ),
     "cleanup-takes-containers": Bug(
         "a cleanup removes only tasks that can't run again", recipe="containers disk_cleanup"
     ),
@@ -171,7 +176,7 @@ BUGS = {
     "network-changes-unsent": Bug(*FORWARDED, recipe="networks"),
     "node-number-reused": Bug("a node's number isn't reused soon", recipe="visiting_node"),
     "old-migration-counts": Bug(MIGRATED, recipe="releases"),
-    "failing-release-succeeds": Bug("a broken release never succeeds", recipe="releases"),
+    "failing-release-succeeds": Bug("a release's result agrees with what ran", recipe="releases"),
     "one-stops-all": Bug(*STUCK, recipe="poisoned_services rollbacks scaling"),
     "old-session-marks-down": Bug(
         "a connected node isn't marked as down", recipe="drop join_worker"
@@ -261,7 +266,7 @@ BUGS = {
     ),
     "deployment-resets-count": Bug("a deployment keeps the scaled count", recipe="autoscaling"),
     "moves-for-one-task": Bug(CONVERGES, recipe="rebalancing"),
-    "move-stops-first": Bug("a move never lowers the running count", recipe="rebalancing"),
+    "move-stops-first": Bug(PREPARED, recipe="rebalancing"),
     "data-is-moved": Bug("a move touches no task with data", recipe="rebalancing volumes"),
     "subnet-hides-route": Bug("subnets avoid the nodes' routes", recipe="networks"),
     "subnet-inside-another": Bug("subnets don't overlap", recipe="networks"),
@@ -302,7 +307,7 @@ BUGS = {
     "restore-under-running-task": Bug(
         "no volume is replaced under a running task", recipe="transfers"
     ),
-    "download-not-awaited": Bug(COMPLETE, recipe="transfers"),
+    "download-not-awaited": Bug(COMPLETE, "a restore gives the backup's data", recipe="transfers"),
     "move-not-recorded": Bug(WITH_DATA, CONVERGES, recipe="transfers"),
     "cancelled-move-holds-tasks": Bug(CONVERGES, recipe="transfers"),
     "writers-return-after-copy": Bug("a copy loses no write", recipe="transfers"),

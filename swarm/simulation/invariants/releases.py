@@ -6,20 +6,18 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.modes import replicas_in
 from swarm.model.tasks import SlotKey, slot_key
 from swarm.model.updates import is_paused
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
-from swarm.simulation.world.containers import BROKEN_IMAGE
 
 STACK = "releases"
 MIGRATION = f"{STACK}_migrate"
 
 
 class ReleaseInvariants:
-    """Checks each release's success, and each new task against paused updates and migrations."""
+    """Checks each new task against paused updates and migrations."""
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
@@ -35,8 +33,6 @@ class ReleaseInvariants:
             old, new = change.old, change.new
             if isinstance(old, api.Service) and isinstance(new, api.Service):
                 self._track_pause(old, new)
-            elif isinstance(new, api.Release) and new.result.state == api.RELEASE_STATE_SUCCEEDED:
-                self._check_success(new)
             elif isinstance(new, api.Task):
                 if old is None:
                     self._check_pause(new)
@@ -44,12 +40,6 @@ class ReleaseInvariants:
                 self._reached.add((slot_key(new), new.revision))
                 if new.service_name == MIGRATION and new.status.state == api.TASK_STATE_COMPLETE:
                     self._migrated.add(release_of(self._mirror.spec_of(new)))
-
-    def _check_success(self, release: api.Release) -> None:
-        for entry in release.services:
-            spec = self._mirror.revisions[entry.service_id, entry.revision].spec
-            if spec.task.container.image == BROKEN_IMAGE and replicas_in(spec):
-                raise Violation("a broken release never succeeds", f"{release.id}: {entry.name}")
 
     def _track_pause(self, old: api.Service, new: api.Service) -> None:
         """Follow a pause until a user asks for something other than another number of replicas."""
