@@ -27,6 +27,8 @@ class DataInvariants:
     def __init__(self, mirror: Mirror, cluster: Cluster) -> None:
         self._mirror = mirror
         self._cluster = cluster
+        # Maps a record's id to the number of snapshots that were uploaded before its last restore.
+        self._restored_at_by_record: dict[str, int] = {}
 
     def check_transaction(self, changes: Sequence[StoreChange], *, is_requested: bool) -> None:
         transfers = [change.new for change in changes if isinstance(change.new, api.Transfer)]
@@ -90,11 +92,14 @@ class DataInvariants:
         listed = repositories.list_snapshots(status.target_name, status.repository)
         if last not in listed or name not in last.volume_by_name:
             raise Violation(SHOWN, f"{status.last.id} of {record.id}")
-        # Tasks only add rows, so a later backup of the same data has all rows of an earlier one.
-        for earlier in repositories.history[: repositories.history.index(last)]:
+        newest = repositories.history.index(last)
+        for number, earlier in enumerate(repositories.history[:newest]):
             old = earlier.volume_by_name.get(name)
-            is_rival = earlier.backup.series == last.backup.series
-            if is_rival and old and not old.rows <= last.volume_by_name[name].rows:
+            if old is None or earlier.backup.series != last.backup.series:
+                continue
+            is_replaced = number < self._restored_at_by_record.get(record.id, 0) <= newest
+            # Tasks only add rows, so a later backup of the same data has all earlier rows.
+            if is_replaced or not old.rows <= last.volume_by_name[name].rows:
                 raise Violation(
                     "a backup expires only older backups of the same data",
                     f"{last.backup.id} of {record.id} continues {earlier.backup.id}",
@@ -103,6 +108,8 @@ class DataInvariants:
     def _check_restore(self, restore: api.Transfer) -> None:
         saved = self._find_snapshot(restore.backup.id).volume_by_name
         for name, source in zip(restore.volumes, restore.sources, strict=True):
+            uploaded = len(self._cluster.repositories.history)
+            self._restored_at_by_record[f"{name}@{restore.to_node_id}"] = uploaded
             found = self._find_volume(name, restore.to_node_id)
             if found is None or found.is_torn or found.rows != saved.get(name, saved[source]).rows:
                 raise Violation(
