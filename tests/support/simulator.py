@@ -15,18 +15,7 @@ SMOKE_SEEDS = range(10)
 GATE_SEEDS = range(10, 20)
 EXTENDED_SEEDS = range(20, 40)
 # These bugs come from different parts of the code. tests/extended/mutants has many more.
-SMOKE_BUGS = (
-    "ack-before-fsync",
-    "stale-reads",
-    "fsync-retried",
-    "request-twice",
-    "parallelism-off-by-one",
-    "volumes-ignored",
-    "secret-kept",
-    "acknowledged-on-receipt",
-    "host-access-ignored",
-    "start-before-router",
-)
+SMOKE_BUGS = ("ack-before-fsync", "stale-reads", "request-twice", "acknowledged-when-relayed")
 # A recipe should need at most 10 seeds. The others allow for changes that shift what a seed does.
 _SEARCHED_SEEDS = range(30)
 _DRAWN = Setup()

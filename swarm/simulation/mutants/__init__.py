@@ -1,5 +1,6 @@
 """Planted bugs that test the simulator itself, which must find every one of them.
 
+Each was a real bug here or elsewhere, or needs several lines. `make mutate` draws the small ones.
 Each module in this package registers its bugs with `swarm.simulation.patching` when it is imported.
 """
 

@@ -67,15 +67,6 @@ def half_wins_election(real: Real, self: MajorityConfig, votes: Mapping[int, boo
     return VoteResult.PENDING if granted + missing >= needed else VoteResult.LOST
 
 
-@mutant(MajorityConfig.committed_index)
-def commit_one_short(real: Real, self: MajorityConfig, acked: Mapping[int, int]) -> int:
-    """Plant a bug that commits log entries one acknowledgement short of a majority."""
-    if not self:
-        return (1 << 64) - 1
-    indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
-    return indexes[max(0, len(indexes) // 2 - 1)]
-
-
 @mutant(Consensus.request_read)
 def stale_reads(real: Real, self: Consensus, token: int) -> None:
     """Plant a bug that serves reads without confirming leadership with a quorum."""

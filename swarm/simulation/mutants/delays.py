@@ -3,26 +3,12 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-from typing import Any
-
 from swarm import api
-from swarm.manager.core.orchestrator import expiry, update_status
-from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Rollouts, updating_until_ns
-from swarm.model import restart
-from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import in_progress
-from swarm.simulation.patching import Real, mutant, stub
-from swarm.worker.core.task import TaskStateMachine
-
-
-@mutant(updating_until_ns)
-def update_delay_from_creation(real: Real, made: api.Task, config: api.UpdateConfig) -> int | None:
-    """Plant a bug that starts the update delay when a task is created, not when it is running."""
-    if made.status.state < api.TASK_STATE_RUNNING:
-        return None
-    return made.meta.created_at_ns + config.delay_ns
+from swarm.simulation.patching import Real, mutant
 
 
 @mutant(updating_until_ns)
@@ -46,41 +32,3 @@ def monitor_from_begin(
         return False
     update_status.complete_update(work, service)
     return True
-
-
-@mutant(slots.restart_task)
-def restart_delay_from_start(
-    real: Real, work: PassContext, service: api.Service, key: Any, old: api.Task
-) -> None:
-    """Plant a bug that measures the restart delay from a task's start instead of its exit."""
-    now_ns = work.now_ns
-    work.now_ns = old.running_at_ns or now_ns
-    real(work, service, key, old)
-    work.now_ns = now_ns
-
-
-@mutant(slots._is_delayed)
-def restart_delay_in_seconds(real: Real, work: PassContext, task: api.Task) -> bool:
-    """Plant a bug that truncates times to whole seconds when checking the restart delay."""
-    return work.now_ns // NS_PER_SECOND < task.start_after_ns // NS_PER_SECOND
-
-
-@mutant(expiry._finished_at_ns)
-def run_goes_by_creation(
-    real: Real, work: PassContext, service: api.Service, spec: Any, tasks: Any
-) -> int | None:
-    """Plant a bug that starts the `run --rm` removal timer at task creation instead of exit."""
-    over_ns = real(work, service, spec, tasks)
-    return tasks[-1].meta.created_at_ns if over_ns and tasks else over_ns
-
-
-@mutant(TaskStateMachine._look_after)
-def grace_from_start(real: Real, self: TaskStateMachine, now: float, now_ns: int) -> None:
-    """Plant a bug that counts a task's stop grace period from when the task started."""
-    if self._stop_began is None:
-        self._stop_began = now
-    real(self, now, now_ns)
-
-
-# This planted bug occasionally forgets how often a replica has failed, as a new leader might.
-stub("failures-forgotten", restart.streak_of, returns=restart.FailureStreak(), every=4)

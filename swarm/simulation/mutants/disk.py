@@ -7,7 +7,6 @@ import sys
 from typing import Any
 
 from swarm import api
-from swarm.manager.core import recovery
 from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.storage import wal_records
 from swarm.manager.storage.wal import Wal
@@ -52,11 +51,3 @@ def recover_known_commits(real: Real, storage: MemoryStorage) -> list[api.Entry]
     """Plant a bug in which `--force-new-cluster` drops entries not yet known to be committed."""
     commit = storage.initial_state()[0].commit
     return storage.entries(storage.first_index(), commit + 1, sys.maxsize)
-
-
-@mutant(recovery.conf_state_after, only_in=recovery)
-def recover_without_members(
-    real: Real, state: api.ConfState, change: api.ConfChange
-) -> api.ConfState:
-    """Plant a bug in which `--force-new-cluster` ignores the membership changes in the log."""
-    return state

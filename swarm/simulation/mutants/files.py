@@ -9,35 +9,7 @@ from typing import Any
 from swarm import api
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.store import View
-from swarm.manager.core.store.dirty_services import DirtyServices
-from swarm.manager.core.store.tables import Tables, revisions_in_use
-from swarm.simulation.patching import Real, mutant, stub
-
-
-@mutant(SentDependencies.withdraw_unused)
-def secret_kept(real: Real, self: SentDependencies) -> tuple[list[str], list[str], list[str]]:
-    """Plant a bug that leaves secrets on a node after its tasks stop needing them."""
-    return [], [], []
-
-
-@mutant(Tables.services_using)
-def secret_in_use_goes(real: Real, self: Tables, table: Any, key: str) -> list[str]:
-    """Plant a bug that allows a secret to be removed while in use."""
-    return []
-
-
-@mutant(revisions_in_use)
-def secrets_of_paused_update(real: Real, table: Any, service: api.Service) -> tuple[int, ...]:
-    """Plant a bug that treats a secret as unused although a rollback could still need it."""
-    if table == api.TABLE_IMAGE or service.update.state == api.UPDATE_STATE_UPDATING:
-        return service.revision, service.previous_revision
-    return (service.revision,)
-
-
-@mutant(DirtyServices.has_desired_tasks)
-def secrets_of_history(real: Real, self: DirtyServices, service_id: str, revision: int) -> bool:
-    """Plant a bug that treats a secret as in use although only finished tasks refer to it."""
-    return self.revision_uses(service_id, revision) > 0
+from swarm.simulation.patching import Real, mutant
 
 
 @mutant(needed_by)
@@ -61,7 +33,3 @@ def secret_goes_with_first(real: Real, self: SentDependencies, task_id: str, nee
             self._needs.values_by_id[user] = tuple(
                 k for k in self._needs.values_by_id[user] if k != key
             )
-
-
-# This planted bug treats a secret as unused while tasks of an older service revision still use it.
-stub("secrets-of-old-tasks", DirtyServices.has_desired_tasks, returns=False)

@@ -5,10 +5,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.manager.core.quarantine import Guard, Quarantine
+from swarm.manager.core.quarantine import Guard
 from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import Draft
 from swarm.model import limits
 from swarm.simulation.faults import hostile
 from swarm.simulation.patching import Real, mutant, stub
@@ -31,13 +30,6 @@ stub("node-says-anything", ManagerCore._enforce_limits, returns=None)
 # This planted bug ignores the log's size in bytes when deciding to take a snapshot.
 stub("log-counted-in-entries", MemoryStorage.size_between, returns=0)
 
-
-# This planted bug commits the half-finished changes that the reconciler made before an exception.
-stub("half-decided", Draft.undo_changes, returns=None)
-
-# With this planted bug, an object that crashed the reconciler is skipped forever, even after the
-# object is updated.
-stub("quarantine-for-good", Quarantine.lift_if_changed, returns=False)
 
 # With this planted bug, an exception in one object stops all others from being reconciled.
 stub("one-stops-all", Guard.__exit__, returns=False)

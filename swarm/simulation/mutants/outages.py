@@ -3,19 +3,9 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-from swarm import api
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.scheduler import scheduler
 from swarm.simulation.patching import Real, mutant, stub
-
-
-@mutant(Liveness._watch_node)
-def grace_ends_with_leader(real: Real, self: Liveness, node: api.Node, now: float) -> None:
-    """Plant a bug in which a new leader gives a restarting node only the usual timeout."""
-    real(self, node, now)
-    if (watched := self._nodes[node.id]).restarting:
-        watched.observed = api.NODE_STATE_UNKNOWN
 
 
 @mutant(Liveness.record_session_end)
@@ -31,6 +21,3 @@ def old_session_marks_down(
 
 # This planted bug stops a task as soon as its node is down, even if no other node can replace it.
 stub("stranded-task-stopped", slots.stranded_task, returns=None)
-
-# This planted bug assigns a replacement although the task that it replaces has returned.
-stub("returned-task-replaced", scheduler.is_unneeded, returns=False)

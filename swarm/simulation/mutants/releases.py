@@ -6,7 +6,6 @@ from __future__ import annotations
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.allocator import revision
 from swarm.manager.core.orchestrator import depends_on
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.model import health
@@ -26,12 +25,6 @@ def only_first_release_waits(real: Real, view: Any, old: api.Service, *rest: Any
     """Plant a bug that lets an update of running tasks go ahead without its dependencies."""
     return old.held and real(view, old, *rest)
 
-
-# This planted bug resumes a paused update when the service is scaled.
-stub("scaling-resumes", revision._stays_paused, returns=False)
-
-# This planted bug takes the previous release's migration for the current one.
-stub("old-migration-counts", depends_on.is_of_latest_run, returns=True)
 
 # This planted bug takes a replica that keeps failing for one that has done its work.
 stub("failing-release-succeeds", health._is_complete, returns=True)

@@ -3,8 +3,6 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Iterable
 from typing import Any
 
 from swarm import api
@@ -13,9 +11,7 @@ from swarm.manager.core.consensus import Consensus
 from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.leadership import Leadership
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import Store
 from swarm.manager.core.store import store as store_module
 from swarm.manager.core.store.kinds import TABLES
 from swarm.manager.core.store.results import RequestMemory
@@ -67,20 +63,6 @@ def status_goes_back(real: Real, old: api.TaskStatus, new: api.TaskStatus) -> bo
 @mutant(supersedes, part_of="status-goes-back")
 def only_equal_is_stored(real: Real, task: api.Task, status: api.TaskStatus) -> bool:
     return task.status == status
-
-
-@mutant(demand_of)
-def reservation_ignored(real: Real, spec: api.ServiceSpec) -> Demand:
-    """Plant a bug in which the scheduler ignores CPU and memory reservations."""
-    return dataclasses.replace(real(spec), nano_cpus=0, memory_bytes=0)
-
-
-@mutant(Store.finish_loading)
-def request_forgotten_in_snapshot(
-    real: Real, self: Store, header: Any, results: Iterable[Any]
-) -> None:
-    """Plant a bug in which loading a snapshot loses the record of already executed requests."""
-    real(self, header, ())
 
 
 # This planted bug forgets the results of requests, so that a retried request runs twice.

@@ -7,10 +7,8 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.store import Draft, View
-from swarm.manager.core.transfers import common_pause, copies, outcomes, phases, steps, turns
-from swarm.model import transfers
-from swarm.model.messages import copy_with
+from swarm.manager.core.store import View
+from swarm.manager.core.transfers import common_pause, outcomes, phases, turns
 from swarm.simulation.patching import Real, mutant, stub
 from swarm.worker.core import steps as agent_steps
 
@@ -35,34 +33,6 @@ def restore_under_running_task(real: Real, view: View, transfer: api.Transfer) -
 stub("restore-under-running-task", agent_steps._needs_quiet, returns=False)
 
 
-@mutant(steps.is_standing)
-def download_not_awaited(real: Real, step: api.VolumeStep) -> bool:
-    """Plant a bug that installs a backup before all of it is on the disk."""
-    return real(step) or step.HasField("download")
-
-
-@mutant(outcomes.record_new_place)
-def move_not_recorded(real: Real, draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
-    """Plant a bug that ends a move without telling the scheduler where the data is."""
-    real(draft, transfer, now_ns)
-    if transfer.kind == api.TRANSFER_KIND_MOVE:
-        draft.undo_changes(lambda row: isinstance(row, api.VolumeRecord))
-
-
-@mutant(transfers.held_node_ids)
-def cancelled_move_holds_tasks(real: Real, transfer: api.Transfer) -> list[str]:
-    """Plant a bug in which the tasks of a cancelled move never start again."""
-    return real(
-        copy_with(transfer, phase=api.TRANSFER_PHASE_STOPPING) if transfer.cancelled else transfer
-    )
-
-
-@mutant(copies.stop_writers)
-def writers_return_after_copy(_real: Real, _ctx: PassContext, copy: api.Transfer) -> list[str]:
-    """Plant a bug in which services write to the original again after a copy."""
-    return list(copy.writer_ids)
-
-
 @mutant(common_pause.advance_gates)
 def parts_pause_alone(real: Real, ctx: PassContext, parts: Sequence[api.Transfer]) -> object:
     """Plant a bug in which each part of a stack's backup passes its gates without the others."""
@@ -79,10 +49,3 @@ def restore_not_reverted(
     """Plant a bug that leaves some volumes replaced when a stack's restore fails."""
     for part in parts:
         outcomes.record_failure(ctx.draft, part, error, ctx.now_ns)
-
-
-# This planted bug takes a failed step for one that has succeeded.
-stub("failed-step-ignored", phases._failures, returns=iter(()))
-
-# This planted bug starts a transfer while another one has its volumes or its repository.
-stub("transfers-overlap", turns._find_rivals, returns=iter(()))

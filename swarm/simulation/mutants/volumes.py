@@ -7,21 +7,10 @@ from swarm import api
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.orchestrator import volume_recorder
 from swarm.manager.core.scheduler import volume_affinity
-from swarm.manager.core.store import Draft
-from swarm.manager.core.validate import volumes
 from swarm.manager.core.volumes import records, writers
-from swarm.model import volume_names
-from swarm.model.messages import copy_with
-from swarm.model.tasks import is_desired_running
 from swarm.simulation.patching import Real, mutant, stub
 from swarm.worker.core import outside_writers
 from swarm.worker.core.task import TaskStateMachine
-
-
-@mutant(volumes._is_active)
-def volume_freed_early(real: Real, task: api.Task) -> bool:
-    """Plant a bug that lets a user remove a volume while its last task is still stopping."""
-    return is_desired_running(task)
 
 
 @mutant(records.holds_data)
@@ -34,20 +23,6 @@ def global_volume_counts(real: Real, record: api.VolumeRecord) -> bool:
 def _any_volume_will_do(real: Real, *_: object) -> bool:
     return True
 
-
-@mutant(volume_recorder._record_status)
-def ended_writer_forgotten(real: Real, draft: Draft, task: api.Task) -> None:
-    """Plant a bug that takes every ended task for one that never started."""
-    ended = copy_with(task)
-    ended.status.never_started = task.status.state > api.TASK_STATE_RUNNING
-    real(draft, ended)
-
-
-# This planted bug prunes the volumes whose names come from a template.
-stub("templated-volume-pruned", volume_names._has_parts, returns=False)
-
-# This planted bug schedules tasks as if they had no volumes.
-stub("volumes-ignored", volume_affinity.affinity_of, returns=None)
 
 # This planted bug doesn't record the volumes that only a task's agent knows.
 stub("anonymous-volume-unrecorded", volume_recorder._record_unnamed, returns=None)

@@ -9,7 +9,6 @@ import pytest
 
 from swarm.simulation.hunt import choose_setup
 from swarm.simulation.runner import Setup
-from tests.support.bug_scripts import EXTENDED_SCRIPTS, check_script
 from tests.support.planted_bugs import BUGS
 from tests.support.simulator import check_seed_passes, find_bug, run_simulator
 
@@ -25,11 +24,6 @@ from tests.support.simulator import check_seed_passes, find_bug, run_simulator
 def test_seed_fails_only_with_its_planted_bug(name: str) -> None:
     seed, setup = find_bug(name)
     check_seed_passes(seed, replace(setup, mutant=""))
-
-
-@pytest.mark.parametrize("name", EXTENDED_SCRIPTS)
-def test_script_fails_only_with_its_planted_bug(name: str) -> None:
-    check_script(name)
 
 
 def test_failed_seed_is_listed_with_a_replay_command() -> None:

@@ -1,4 +1,4 @@
-"""Scripts that lead the cluster to the planted bugs that random seeds rarely find."""
+"""Scripts that lead the simulated cluster into situations that seeds rarely reach."""
 
 from __future__ import annotations
 
@@ -23,10 +23,9 @@ from swarm.simulation.faults.agents import AgentFaults
 from swarm.simulation.faults.new_cluster import force_new_cluster
 from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.invariants.convergence import why_not_converged
-from swarm.simulation.invariants.features import ALL_UPGRADED
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
-from swarm.simulation.scenario import Scenario
+from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workloads import notices, transfers
@@ -39,10 +38,9 @@ from swarm.simulation.world.control import Change, Steps
 from swarm.simulation.world.loop import Wait, spawn
 from swarm.simulation.world.machine import ADDRESSES, Machine
 from tests.support.planted_bugs import (
+    BUGS,
     CONVERGES,
-    MOVED,
     OVERLAP,
-    PAUSED,
     SAME_ANSWER,
     STARTED_ONCE,
 )
@@ -366,39 +364,38 @@ def upgrade_while_worker_is_down(cluster: CheckedCluster, _user: Client) -> Step
     assert not late.agent.connected
 
 
-# Maps each planted bug to its script and the invariant that it must violate.
-GATE_SCRIPTS: dict[str, tuple[Script, str]] = {
+SCRIPTS = [
+    roll_back_while_tasks_wait,
+    scale_a_paused_update,
+    recover_after_a_promotion,
+    start_task_while_disks_are_full,
+    forge_huge_description,
+    publish_port_on_two_addresses,
+    move_while_copies_fail,
+    upgrade_while_worker_is_down,
+    remove_service_while_cut_off,
+    kill_container_that_restarts,
+    repeat_refused_request,
+    lose_node_while_receiver_fails,
+    return_to_a_stranded_task,
+    lose_container_after_its_start,
+    end_container_after_its_start,
+    start_two_containers_on_one_port,
+    run_task_on_internal_network,
+    hoard_in_two_stacks,
+    roll_back_to_host_access,
+    fail_with_endless_restart_delay,
+    place_tasks_on_the_only_fitting_node,
+]
+# Maps a planted bug to its script and the invariant that it must violate.
+SCRIPTED_BUGS = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
-    "scaling-resumes": (scale_a_paused_update, PAUSED),
-    "recover-without-members": (recover_after_a_promotion, "equal tables at an equal index"),
-    "failed-save-forgotten": (start_task_while_disks_are_full, CONVERGES),
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
-    "shared-port-mixed": (publish_port_on_two_addresses, CONVERGES),
-    "failed-step-ignored": (move_while_copies_fail, MOVED),
-    "upgrade-forgets-down-node": (upgrade_while_worker_is_down, ALL_UPGRADED),
-}
-# These run in tests/extended/mutants, which keeps the gate short.
-EXTENDED_SCRIPTS: dict[str, tuple[Script, str]] = {
-    "deletion-lost-on-resume": (remove_service_while_cut_off, CONVERGES),
-    "killed-container-restarts": (kill_container_that_restarts, CONVERGES),
-    "refusal-not-remembered": (repeat_refused_request, SAME_ANSWER),
     "refusal-tried-again": (repeat_refused_request, SAME_ANSWER),
-    "notice-marked-unsent": (lose_node_while_receiver_fails, CONVERGES),
-    "returned-task-replaced": (return_to_a_stranded_task, "a node that returns keeps its tasks"),
-    "missing-started-again": (lose_container_after_its_start, STARTED_ONCE),
     "start-not-saved": (lose_container_after_its_start, STARTED_ONCE),
-    "ended-taken-for-created": (
-        end_container_after_its_start,
-        "a finished task is never restarted",
-    ),
-    "start-takes-used-port": (start_two_containers_on_one_port, CONVERGES),
-    "internal-network-open": (run_task_on_internal_network, CONVERGES),
-    "pattern-without-share": (hoard_in_two_stacks, "a deployer leaves as much as it takes"),
     "rollback-unchecked": (roll_back_to_host_access, "a deployer gets no host access"),
     "times-overflow": (fail_with_endless_restart_delay, "decisions do not fail"),
-    "walk-gives-up": (place_tasks_on_the_only_fitting_node, CONVERGES),
 }
-SCRIPTS = GATE_SCRIPTS | EXTENDED_SCRIPTS
 
 
 def run_script(script: Script) -> None:
@@ -417,10 +414,19 @@ def run_script(script: Script) -> None:
     assert running.done.is_set
 
 
-def check_script(name: str) -> None:
-    """Check that a script passes without its planted bug, and breaks its invariant with it."""
-    script, invariant = SCRIPTS[name]
+@pytest.mark.parametrize("script", SCRIPTS)
+def test_script_violates_nothing(script: Script) -> None:
     run_script(script)
+
+
+@pytest.mark.parametrize("name", SCRIPTED_BUGS)
+def test_script_finds_its_planted_bug(name: str) -> None:
+    script, invariant = SCRIPTED_BUGS[name]
     with patched(MUTANTS[name]), pytest.raises(Violation) as raised:
         run_script(script)
     assert raised.value.invariant == invariant, raised.value
+
+
+def test_every_planted_bug_has_a_recipe_or_a_script() -> None:
+    assert sorted([*BUGS, *SCRIPTED_BUGS]) == sorted(MUTANTS)
+    assert {name for bug in BUGS.values() for name in bug.recipe} <= {*FAULTS, *WORKLOADS}
