@@ -198,7 +198,7 @@ def draw_scenario(
     workers = rng.choice((1, 2, 2, 3))
     hostile = faults.intersection(_HOSTILE)
     skewed = "clock_skew" in faults
-    fault_period_s, clients = rng.uniform(7.0, 15.0), rng.randint(1, 3)
+    fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
     snapshot_interval = rng.choice((15, 40, 40, 200))
     scale = _draw_scale(streams.of("scale"), managers + workers)

@@ -32,6 +32,8 @@ _Work = Generator[float | _Gate, effects.ContinueStep | None, None]
 # While faults are injected, a share of a step's parts meets a full disk or a failing target. Each
 # machine draws its share. If all had the highest, half of the stacks' backups would fail.
 _FAILURE_RATES = (0.0, 0.01, 0.03)
+# Installs are rare and late, but their failure is the most dangerous one.
+_FIRST_INSTALL_FAILURE_RATE = 0.2
 _CONNECT_ATTEMPTS = 10
 
 
@@ -48,6 +50,7 @@ class StepRunner:
         self._disk = agent.containers
         self._rng = agent.cluster.streams.of(f"steps/{agent.name}")
         self._failure_rate = self._rng.choice(_FAILURE_RATES)
+        self._fails_next_install = self._rng.random() < _FIRST_INSTALL_FAILURE_RATE
         self.running: dict[str, api.VolumeStep] = {}
         # Maps a transfer's id to its staging folders.
         self.staged: dict[str, dict[str, Volume]] = {}
@@ -221,6 +224,9 @@ class StepRunner:
     def _install(self, step: api.VolumeStep) -> None:
         if step.transfer_id in self.installed_ids:
             return
+        if self._fails_next_install:
+            self._fails_next_install = False
+            raise _StepFailed("input/output error")
         staged = self.staged.get(step.transfer_id)
         if kept := self.replaced.get(step.install.kept_id):
             pairs = zip(step.volumes, step.install.sources, strict=True)
