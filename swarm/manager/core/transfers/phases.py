@@ -11,15 +11,17 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.slot import current_task, tasks_of
 from swarm.manager.core.store import Draft, View, is_down
 from swarm.manager.core.transfers import copies, outcomes, steps
 from swarm.manager.core.transfers.common_pause import advance_gates
 from swarm.manager.core.transfers.obstacles import find_obstacle
 from swarm.manager.core.transfers.turns import choose_manager, needs_preparing, parts_of, waits_for
 from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.groups import find_users
+from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
+from swarm.model.tasks import slot_key_of
 from swarm.model.transfers import (
     describe_transfer,
     find_result,
@@ -219,7 +221,7 @@ def _clean_up(ctx: PassContext, transfer: api.Transfer) -> int | None:
             draft.replace(copy_with(transfer, phase=phase + 1))
     elif ctx.now_ns < transfer.ended_at_ns + KEEP_NS:
         return transfer.ended_at_ns + KEEP_NS
-    elif _does_new_copy_work(draft, transfer):
+    elif _does_new_copy_work(ctx, transfer):
         draft.replace(copy_with(transfer, phase=api.TRANSFER_PHASE_DELETING))
     else:
         return ctx.now_ns + NS_PER_HOUR
@@ -243,10 +245,14 @@ def _has_moved_on(view: View, move: api.Transfer, name: str) -> bool:
     return any(row.node_id == move.to_node_id for row in moves)
 
 
-def _does_new_copy_work(view: View, move: api.Transfer) -> bool:
+def _does_new_copy_work(ctx: PassContext, move: api.Transfer) -> bool:
+    view = ctx.draft
     node = view.node(move.to_node_id) or api.Node()
     stayed = [name for name in move.volumes if records.get_record(view, name, node.id)]
-    tasks = find_users(view, stayed, node.id)
     is_there = all(not is_down(node) and records.is_reported(node, name) for name in stayed)
-    runs = all(task.status.state == api.TASK_STATE_RUNNING and not task.failures for task in tasks)
-    return is_there and runs
+    # The node's live tasks wouldn't show a replica that has failed for good, or that has no node.
+    replicas = group_of(view, stayed, node.id).replicas
+    keys = (slot_key_of(one.service.id, one.slot, node.id) for one in replicas)
+    tasks = filter(None, (current_task(ctx, tasks_of(ctx, key)) for key in keys))
+    good_states = (api.TASK_STATE_RUNNING, api.TASK_STATE_COMPLETE)
+    return is_there and all(one.status.state in good_states and not one.failures for one in tasks)

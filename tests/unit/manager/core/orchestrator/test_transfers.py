@@ -20,6 +20,7 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
     CHOOSE,
     DRAIN,
     choose,
+    crash,
     have,
     labelled,
     lose,
@@ -597,3 +598,53 @@ def test_unsafe_target_is_refused_without_quoting_it(cluster, change) -> None:
 def test_destination_is_found_beyond_the_first_batch(cluster, monkeypatch) -> None:
     monkeypatch.setattr("swarm.manager.core.scheduler.nodes.Scale", lambda: Scale(scored_nodes=1))
     assert cluster.store.get(api.Transfer, begin(cluster, "move")).to_node_id == "b"
+
+
+def move_to_b(cluster) -> str:
+    key = begin(cluster, "move", to_node="b")
+    work(cluster)
+    for name in ("data", "wal"):
+        have(cluster, "b", name)
+    return key
+
+
+@pytest.mark.parametrize("fault", ["restarted", "given up", "unplaced", "starting", "node"])
+def test_old_copy_stays_until_the_tasks_run_on_the_new_one(cluster, fault: str) -> None:
+    if fault == "given up":
+        never = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
+        cluster.update_service("db", database(cluster, restart=never))
+        cluster.obey()
+    move_to_b(cluster)
+    if fault in ("restarted", "given up"):
+        crash(cluster, "db")
+    else:
+        cluster.scale("db", 0)
+        cluster.obey()
+        cluster.silent.add("b")
+        if fault == "node":
+            cluster.say_goodbye("b")
+        else:
+            node = "b" if fault == "starting" else "nowhere"
+            cluster.update_service("db", database(cluster, placement=on(node)))
+    skip_hours(cluster, 25)
+    assert not list_steps(cluster)
+
+    cluster.revive("b")
+    cluster.update_service("db", database(cluster, image="mended"))
+    cluster.obey()
+    skip_hours(cluster, 1)
+    assert work(cluster) == ["delete_retired"]
+
+
+def test_old_copy_of_a_stopped_service_goes_after_a_day(cluster) -> None:
+    cluster.scale("db", 0)
+    job = with_volume(cluster)
+    job.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    start(cluster, "migrate", job)
+    cluster.report(cluster.running("migrate")[0], api.TASK_STATE_COMPLETE)
+    move_to_b(cluster)
+    assert cluster.store.get(api.VolumeRecord, "data@b").writers[0].service_name == "db"
+    skip_hours(cluster, 24 - 1 / HOUR_S)
+    assert not work(cluster)
+    cluster.pass_time(1)
+    assert work(cluster) == ["delete_retired"]
