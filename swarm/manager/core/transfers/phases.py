@@ -144,7 +144,7 @@ def _finish_revert(ctx: PassContext, part: api.Transfer) -> None:
     failure = next(_failures(draft, part), "")
     # Only a node that has the data itself is worth waiting for.
     is_given_up = node is None or (is_down(node) and (part.cancelled or not is_in_place(part)))
-    if not (failure or is_given_up or steps.collect_results(draft, part) is not None):
+    if not is_given_up and steps.collect_results(draft, part) is None:
         return
     error = part.revert_reason
     if (failure or is_given_up) and is_in_place(part):

@@ -78,7 +78,7 @@ def find_waiting_restores(view: View, transfer: api.Transfer) -> Iterator[api.Tr
 def _list_users(view: View, transfer: api.Transfer) -> Iterator[api.Task]:
     """Yield the tasks on the volumes. A restore leaves a node that is down to its old data."""
     for node_id in used_node_ids(transfer):
-        if view.node(node_id) is not None and not is_down(view.node(node_id)):
+        if not is_down(view.node(node_id)):
             yield from find_users(view, transfer.volumes, node_id)
 
 
