@@ -627,3 +627,132 @@ def test_imported_path_is_backed_up_if_it_is_only_read():
     blog.work()
     assert blog.coverage("g_files").is_recent
     assert "g_files" in blog.listed["g_reader"][0].volumes
+
+
+def test_group_that_loses_a_volume_begins_a_new_series(blog) -> None:
+    blog.deploy(db("g_data:/d", "g_conf:/c"))
+    first = row_of(blog, blog.back_up()).backup.series
+    blog.update_service(blog.task().service_id, db("g_data:/d"))
+    blog.obey()
+    begin(blog, "backup", "g_data")
+    blog.work()
+    assert blog.record().backup.series != first
+
+
+def test_restore_of_one_volume_of_a_group_begins_a_series(blog) -> None:
+    blog.deploy(db("g_data:/d", "g_conf:/c"))
+    first = row_of(blog, blog.back_up()).backup
+    begin(blog, "restore", "g_data", [first], as_name="g_data")
+    blog.work()
+    assert row_of(blog, blog.back_up()).backup.series != first.series
+
+
+def test_restore_asks_until_a_user_accepts_the_emptied_data(blog) -> None:
+    blog.back_up()
+    blog.propose(lambda draft: draft.replace(records.as_empty(blog.record())))
+    blog.propose(lambda draft: draft.replace(copy_with(blog.record(), created=True)))
+    first, latest = blog.back_up(), blog.back_up()
+    with pytest.raises(InvalidRequest, match="g_data has started empty"):
+        blog.begin_restore()
+    blog.begin_restore(backup_id=first)
+    blog.work()
+    assert row_of(blog, blog.begin_restore()[0]).backup.part.set_id == latest
+
+
+def test_failed_backup_leaves_the_previous_one_valid(blog) -> None:
+    blog.back_up()
+    fail_after_upload(blog)
+    assert blog.coverage().is_recent
+    assert (blog.record().backup.warning, blog.record("g_files").backup.warning) == ("", "")
+    assert not blog.failures
+
+
+def test_cancelled_backup_isnt_reported_as_incomplete(blog) -> None:
+    first, second = blog.begin_backup()
+    blog.work(skip=lambda node, step: node == "b" and step.back_up.gate.stage > 1)
+    assert has_ended(row_of(blog, first))
+    blog.request(transfers.cancel(blog.store, second, "user"))
+    assert not blog.coverage().problem
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_restore_that_ends_early_has_nothing_to_revert(blog, is_cancelled: bool) -> None:
+    blog.back_up()
+    keys = blog.begin_restore()
+    blog.work(skip=has_action("download", "b"))
+    if is_cancelled:
+        blog.request(transfers.cancel(blog.store, keys[0], "user"))
+        expected = ["A user has cancelled it."] * 2
+    else:
+        blog.work(skip=has_action("revert"), error="full")
+        expected = ["The restore of g_files has failed. On b: full", "On b: full"]
+    assert [row_of(blog, key).error for key in keys] == expected
+
+
+@pytest.mark.parametrize("fault", ["error", "removed", "down"])
+def test_failed_revert_says_where_the_old_data_is(blog, fault: str) -> None:
+    blog.back_up()
+    keys = blog.begin_restore()
+    blog.work(skip=has_action("install", "b"))
+    blog.work(skip=has_action("revert"), error="full")
+    blog.work(skip=has_action("revert", "b"))
+    if fault == "error":
+        blog.work(error="read-only")
+    elif fault == "removed":
+        blog.remove_node("b")
+    else:
+        blog.say_goodbye("b")
+        assert not has_ended(row_of(blog, keys[1])), "only b can bring its data back"
+        blog.request(transfers.cancel(blog.store, keys[1], "user"))
+    assert ["kept folder" in row_of(blog, key).error for key in keys] == [False, True]
+
+
+def test_revert_doesnt_wait_for_a_lost_node_without_old_data(blog) -> None:
+    blog.back_up()
+    first, second = blog.begin_restore(as_name="test")
+    blog.work(skip=has_action("install", "b"))
+    blog.say_goodbye("b")
+    assert row_of(blog, second).error.startswith("Node b, which gets the data, is down.")
+    assert not has_ended(row_of(blog, first))
+
+
+def test_new_cluster_records_the_set_that_it_has_restored(blog) -> None:
+    key = blog.back_up()
+    blog.change_records(lambda row: row.ClearField("backup"))
+    blog.listed["g_db"][0].volumes.append("g_extra")
+    blog.say_goodbye("b")
+    blog.begin_restore()
+    blog.work()
+    rows = [blog.record(name) for name in ("g_data", "g_extra", "g_files")]
+    assert {row.backup.whole_set_id for row in rows} == {key}
+    assert [bool(row.restored.kept_id) for row in rows] == [True, False, False]
+
+
+def test_lost_replicas_are_restored_on_different_nodes(blog) -> None:
+    blog.deploy(db("g_own:/d", name="g_pair", replicas=2), prune=True)
+    blog.back_up()
+    for lost, new in ("ad", "be"):
+        blog.say_goodbye(lost)
+        blog.add_node(new)
+    assert sorted(row_of(blog, key).to_node_id for key in blog.begin_restore()) == ["d", "e"]
+
+
+def test_copy_of_a_stack_may_bind_another_folder(blog) -> None:
+    for name in ("g", "test"):
+        spec = db(f"{name}_data:/d", name=f"{name}_db")
+        spec.task.container.mounts[0].volume_options.update(o="bind", device=f"/srv/{name}")
+        spec.task.placement.constraints.append("node.hostname==a")
+        blog.deploy(spec, name=name)
+    blog.back_up()
+    assert row_of(blog, blog.begin_restore(as_name="test")[0]).volumes == ["test_data"]
+
+
+def test_restore_over_an_abandoned_volume_cant_be_undone(blog) -> None:
+    blog.back_up()
+    for lost, other in ("ba", "ab"):
+        blog.revive(other)
+        blog.say_goodbye(lost)
+        blog.begin_restore()
+        blog.work()
+    record = blog.record("g_files")
+    assert (record.node_id, record.restored.kept_id) == ("b", "")

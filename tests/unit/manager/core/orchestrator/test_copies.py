@@ -1,19 +1,23 @@
 """`volume create --from` as the leader runs it. The tests play the agents' part."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import transfers
 from swarm.manager.core.volumes.records import get_record
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 from tests.support.data_cluster import DataCluster, db
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ANONYMOUS,
     have,
+    labelled,
     lose,
     node_of,
     on,
+    remove,
     start,
     with_volume,
 )
@@ -23,6 +27,7 @@ from tests.unit.manager.core.orchestrator.test_transfers import (
     list_problems,
     list_steps,
     row_of,
+    skip_hours,
     work,
 )
 
@@ -165,3 +170,137 @@ def test_each_replica_gets_a_copy_of_the_same_name(replicas) -> None:
         work(cluster)
     assert cluster.deploy(db("new:/d", replicas=replicas)) == ""
     assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1}
+
+
+@pytest.mark.parametrize("source", ["data", "/srv/db"])
+@pytest.mark.parametrize("state", ["waiting", "stopped", "moved on"])
+def test_copy_stops_only_services_that_would_write_again(cluster, source, state) -> None:
+    cluster.unnamed_data["db"] = [source] if source.startswith("/") else []
+    start(cluster, "db", with_volume(cluster, source))
+    cluster.scale("db", 0)
+    cluster.obey()
+    if state != "stopped":
+        mounted = source if state == "waiting" else "other"
+        cluster.update_service("db", with_volume(cluster, mounted, placement=on("nowhere")))
+    key = copy(cluster, f"a:{source}")
+    announced = row_of(cluster, key).writer_ids
+    assert "install" in work(cluster)
+    assert announced == row_of(cluster, key).writer_ids == (["db"] if state == "waiting" else [])
+
+
+@pytest.mark.parametrize("is_scheduled", [True, False])
+def test_copy_stops_a_job_only_if_it_has_a_schedule(is_scheduled: bool) -> None:
+    cluster, job = DataCluster(), db("data:/d")
+    job.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    cluster.deploy(labelled(job, "swarm.schedule", "* * * * *") if is_scheduled else job)
+    skip_hours(cluster, 1 / 60)
+    task = cluster.task()
+    cluster.report(task, api.TASK_STATE_COMPLETE)
+    key = copy(cluster)
+    cluster.silent.add("a")  # DataCluster would forget the steps' results.
+    while found := list_steps(cluster):
+        answer(cluster, *found.popitem()[1])
+    cluster.silent.clear()
+    assert row_of(cluster, key).writer_ids == [task.service_id] * is_scheduled
+    skip_hours(cluster, 1 / 60)
+    assert (cluster.running(task.service_id), cluster.failures) == ([], [])
+
+
+def test_copy_leaves_a_writer_that_its_user_has_stopped(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    key = copy(cluster)
+    cluster.scale("db", 0)
+    work(cluster)
+    assert (row_of(cluster, key).writer_ids, cluster.store.service("db").revision) == ([], 2)
+
+
+def test_no_waiting_task_gets_the_original_after_the_copy(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    copy(cluster)
+    work(cluster, until="install")
+    (waiting,) = cluster.live("db")
+    changes = []
+    cluster.followers.append(changes.extend)
+    work(cluster)
+    assert {one.row.node_id for one in changes if one.row.id == waiting.id} == {""}
+
+
+def test_copy_that_is_cancelled_early_leaves_its_name_free(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    cluster.request(transfers.cancel(cluster.store, copy(cluster), "user"))
+    assert get_record(cluster.store, "new", "a") is None
+
+
+def test_copy_fails_if_a_task_stays_on_the_folder(cluster) -> None:
+    start(cluster, "db", with_volume(cluster, "/srv/db"))  # Its node doesn't report the folder.
+    key = copy(cluster, "a:/srv/db")
+    work(cluster)
+    assert "the copy could be incomplete" in row_of(cluster, key).error
+
+
+def test_global_service_around_a_folder_doesnt_stop_its_copy(cluster) -> None:
+    cluster.create_service("monitor", with_volume(cluster, "/srv", replicas=None))
+    copy(cluster, "a:/srv/db")
+    assert "install" in work(cluster)
+
+
+def test_volume_of_a_running_container_isnt_copied(cluster) -> None:
+    start(cluster, "db", labelled(with_volume(cluster), RUN_LABEL, ""))
+    with pytest.raises(InvalidRequest, match="swarmctl stop db"):
+        copy(cluster)
+
+
+def test_volume_that_is_being_deleted_isnt_copied(cluster) -> None:
+    cluster.unnamed_data["db"] = [ANONYMOUS]
+    start(cluster, "db", cluster.spec())
+    remove(cluster, "db")
+    skip_hours(cluster, 7 * 24)
+    with pytest.raises(InvalidRequest, match="has expired"):
+        copy(cluster, ANONYMOUS)
+
+
+def test_volume_with_driver_options_takes_no_copy(cluster) -> None:
+    volume = api.Volume(id="v", name="new", options={"type": "nfs"})
+    cluster.propose(lambda draft: draft.create(volume))
+    with pytest.raises(InvalidRequest, match="has driver options"):
+        copy(cluster, "a:/srv/db")
+
+
+@pytest.mark.parametrize(
+    ("node", "writer", "fields", "is_free"),
+    [
+        ("b", ("db", 2), {"lineage": "x"}, True),
+        ("b", ("db", 1), {"lineage": "x"}, False),
+        ("b", ("web", 2), {"lineage": "x"}, False),
+        ("b", ("db", 2), {}, False),
+        ("b", ("web", 1), {"abandoned": True}, True),
+        ("a", ("web", 1), {"abandoned": True}, False),
+    ],
+)
+def test_copy_shares_its_name_only_with_other_replicas(cluster, node, writer, fields, is_free):
+    start(cluster, "db", with_volume(cluster))
+    other = api.VolumeRecord(id=f"new@{node}", name="new", node_id=node, created=True, **fields)
+    other.writers.add(service_name=writer[0], slot=writer[1])
+    cluster.propose(lambda draft: draft.create(other))
+    with nullcontext() if is_free else pytest.raises(InvalidRequest, match="volume rm new"):
+        copy(cluster)
+
+
+def test_cancelled_copy_ends_though_its_node_is_removed(cluster) -> None:
+    key = copy(cluster, "a:/srv/db")
+    work(cluster, until="install")
+    cluster.say_goodbye("a")
+    cluster.slow = True
+    cluster.request(transfers.cancel(cluster.store, key, "user"))
+    cluster.remove_node("a")
+    cluster.drop()
+    assert (row_of(cluster, key).error, cluster.failures) == ("A user has cancelled it.", [])
+
+
+def test_copy_doesnt_scale_a_writer_that_has_become_global(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    key = copy(cluster)
+    work(cluster, until="install")
+    cluster.update_service("db", with_volume(cluster, replicas=None))
+    work(cluster)
+    assert (row_of(cluster, key).writer_ids, len(cluster.running("db"))) == ([], 3)

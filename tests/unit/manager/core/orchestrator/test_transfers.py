@@ -8,11 +8,13 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.recovery import new_cluster
 from swarm.manager.core.store import Store
+from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.validate import backup_targets, objects, transfers, volumes
 from swarm.manager.core.validate import node as nodes
+from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
-from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
+from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SHARED_VOLUMES
 from tests.support.small_cluster import SmallCluster
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ABANDON,
@@ -34,6 +36,8 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
 
 PASSWORD = "the user's password"
 HOUR_S = 3600
+# Another cluster has made this backup.
+FOREIGN = api.VolumeBackup(id="b", volumes=["data", "wal"])
 NEW_ROW_BY_KIND = {
     "backup": transfers.new_backup,
     "move": transfers.new_move,
@@ -600,6 +604,18 @@ def test_destination_is_found_beyond_the_first_batch(cluster, monkeypatch) -> No
     assert cluster.store.get(api.Transfer, begin(cluster, "move")).to_node_id == "b"
 
 
+def change_record(cluster, key: str, **fields) -> None:
+    record = copy_with(cluster.store.get(api.VolumeRecord, key))
+    record.MergeFrom(api.VolumeRecord(**fields))
+    cluster.propose(lambda draft: draft.replace(record))
+
+
+def quarantine(cluster, service: str) -> None:
+    row = copy_with(cluster.store.service(service))
+    row.quarantine.reason = "in quarantine"
+    cluster.apply([api.Transaction(changes=[replacement_of(row)])])
+
+
 def move_to_b(cluster) -> str:
     key = begin(cluster, "move", to_node="b")
     work(cluster)
@@ -648,3 +664,280 @@ def test_old_copy_of_a_stopped_service_goes_after_a_day(cluster) -> None:
     assert not work(cluster)
     cluster.pass_time(1)
     assert work(cluster) == ["delete_retired"]
+
+
+@pytest.mark.parametrize("event", ["earlier move", "failed move", "backup"])
+def test_removed_volume_isnt_taken_for_one_that_moved_on(cluster, event: str) -> None:
+    key, place = move_to_b(cluster), "data@b"
+    cluster.pass_time(1)
+    if event == "backup":
+        back_up(cluster)
+    elif event == "failed move":
+        cluster.request(transfers.cancel(cluster.store, begin(cluster, "move"), "user"))
+    else:
+        key, place = begin(cluster, "move", to_node="a"), "data@a"
+        work(cluster)
+    remove(cluster, "db")
+    cluster.propose(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, place))
+    assert row_of(cluster, key).phase == api.TRANSFER_PHASE_DONE, "nothing deletes the old copy"
+
+
+@pytest.mark.parametrize("warning", ["The old copy is left. On a: busy", ""])
+def test_move_succeeds_if_the_old_node_cant_clean_up(cluster, warning: str) -> None:
+    key = begin(cluster, "move", to_node="b")
+    work(cluster, until="retire")
+    if warning:
+        answer(cluster, *list_steps(cluster)["retire"], error="busy")
+    else:
+        cluster.remove_node("a")
+    row = row_of(cluster, key)
+    assert (row.phase, row.error, row.warning) == (api.TRANSFER_PHASE_DONE, "", warning)
+
+
+def delete(table, key: str):
+    return lambda cluster: cluster.propose(lambda draft: draft.delete(table, key))
+
+
+def mount_another_volume(cluster) -> None:
+    spec = with_volume(cluster)
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="extra", target="/x")
+    start(cluster, "late", spec)
+
+
+@pytest.mark.parametrize(
+    ("kind", "action", "event", "error"),
+    [
+        ("move", "send", delete(api.TABLE_NODE, "a"), "node that has the data was removed"),
+        ("move", "send", delete(api.TABLE_NODE, "b"), "node that gets the data was removed"),
+        ("move", "install", delete(api.TABLE_NODE, "b"), "node that gets the data was removed"),
+        ("move", "install", delete(api.TABLE_VOLUME_RECORD, "wal@a"), "wal was removed"),
+        ("move", "send", lambda c: change_record(c, "wal@a", abandoned=True), "abandoned"),
+        ("move", "send", lambda c: change_record(c, "wal@a", disputed_by=["b"]), "newer copy"),
+        ("move", "send", mount_another_volume, "now mount volume extra"),
+        ("backup", "back_up", delete(api.TABLE_BACKUP_TARGET, "offsite"), "doesn't exist"),
+        ("restore", "download", delete(api.TABLE_BACKUP_TARGET, "offsite"), "doesn't exist"),
+        ("restore", "download", lambda c: c.say_goodbye("a"), "gets the data, is down"),
+        ("restore", "install", delete(api.TABLE_NODE, "a"), "gets the data was removed"),
+    ],
+)
+def test_transfer_fails_if_what_it_needs_is_gone(cluster, kind, action, event, error) -> None:
+    key = begin(cluster, kind, found=[FOREIGN])
+    work(cluster, until=action)
+    cluster.slow = event is not mount_another_volume
+    event(cluster)
+    list_steps(cluster)  # Agents ask for their steps before the failure is committed.
+    cluster.deliver()
+    assert error in row_of(cluster, key).error
+
+
+def test_restore_in_place_waits_for_the_node_that_installs(cluster) -> None:
+    key = begin(cluster, "restore", found=[FOREIGN])
+    work(cluster, until="install")
+    cluster.say_goodbye("a")
+    cluster.revive("a")
+    assert (work(cluster), row_of(cluster, key).error) == (["install"], "")
+
+
+def test_restore_needs_no_target_after_its_download(cluster) -> None:
+    begin(cluster, "restore", found=[FOREIGN], to_node="b")
+    work(cluster, until="install")
+    delete(api.TABLE_BACKUP_TARGET, "offsite")(cluster)
+    work(cluster)
+    assert node_of(cluster, "db") == "b"
+    assert cluster.store.get(api.VolumeRecord, "data@a").abandoned
+
+
+def test_restore_doesnt_give_way_to_another_restore(cluster) -> None:
+    keys = [begin(cluster, "restore", found=[FOREIGN], as_name=name) for name in ("one", "two")]
+    work(cluster)
+    assert [row_of(cluster, key).error for key in keys] == ["", ""]
+    assert not cluster.store.get(api.VolumeRecord, "one@b").backup.HasField("last")
+
+
+def test_restore_on_another_node_interrupts_a_backup(cluster) -> None:
+    key = begin(cluster, "backup")
+    begin(cluster, "restore", found=[FOREIGN], as_name="old", to_node="b")
+    assert "given way" in row_of(cluster, key).error
+
+
+def test_record_names_the_newest_backup_that_was_restored(cluster) -> None:
+    for key, taken_at_ns, last in (("x", 0, "x"), ("y", 5, "y"), ("z", 5, "y")):
+        backup = copy_with(FOREIGN, id=key, taken_at_ns=taken_at_ns)
+        backup.part.set_id = "set"
+        begin(cluster, "restore", found=[backup], backup_id=key)
+        work(cluster)
+        record = cluster.store.get(api.VolumeRecord, "data@a")
+        assert record.backup.last.id == last
+    assert (record.backup.whole_set_id, record.restored.at_ns, record.written_at_ns) == ("", 0, 0)
+
+
+def test_kept_folder_isnt_taken_for_a_backup(cluster) -> None:
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, kept_id="k")
+    kept = [api.KeptFolder(id="k", volumes=["data", "wal"], node_id="a")]
+    row = transfers.new_restore_of_kept(cluster.store, request, "id", kept)
+    cluster.request(objects.create(row, "user"))
+    assert work(cluster) == ["install"]
+    assert not cluster.store.get(api.VolumeRecord, "data@a").backup.HasField("last")
+
+
+def test_backup_is_refused_while_its_target_is_down(cluster) -> None:
+    add_target(cluster, "node:b", "near")
+    cluster.say_goodbye("b")
+    with pytest.raises(InvalidRequest, match="stores the target near, is down"):
+        begin(cluster, "backup", origin="near")
+
+
+def test_volume_of_a_quarantined_service_is_only_backed_up(cluster) -> None:
+    quarantine(cluster, "db")
+    for kind in ("move", "copy"):
+        with pytest.raises(InvalidRequest, match="Service db is in quarantine"):
+            begin(cluster, kind, as_name="new")
+    begin(cluster, "backup")
+
+
+def test_volume_with_driver_options_cant_move(cluster) -> None:
+    spec = with_volume(cluster, "bound")
+    spec.task.container.mounts[0].volume_options.update(o="bind", device="/srv")
+    start(cluster, "files", spec)
+    with pytest.raises(InvalidRequest, match="bound has driver options"):
+        begin(cluster, "move", "bound")
+
+
+@pytest.mark.parametrize("folder", ["shared", "abandoned"])
+def test_folder_that_isnt_needed_doesnt_prevent_a_move(cluster, folder: str) -> None:
+    spec = with_volume(cluster, "files")
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_BIND, source="/srv", target="/srv")
+    cluster.unnamed_data["files"] = ["/srv"]
+    start(cluster, "files", spec)
+    if folder == "shared":
+        cluster.update_service("files", labelled(spec, SHARED_VOLUMES.label, "/srv"))
+    else:
+        cluster.scale("files", 0)
+        cluster.obey()
+        choose(cluster, ABANDON, volume="/srv")
+    begin(cluster, "move", "files")
+    assert "install" in work(cluster)
+
+
+def test_move_replaces_only_a_volume_that_was_abandoned(cluster) -> None:
+    remove(cluster, "db")
+    own = api.VolumeRecord(id="data@b", name="data", node_id="b", adopted=True, created=True)
+    cluster.propose(lambda draft: draft.create(own))
+    cluster.set_availability("c", DRAIN)
+    with pytest.raises(InvalidRequest, match=r"take the data\. b has its own volume data\. c "):
+        begin(cluster, "move", node="a")
+    choose(cluster, ABANDON, "b")
+    begin(cluster, "move")
+    work(cluster)
+    assert not cluster.store.get(api.VolumeRecord, "data@b").abandoned
+
+
+def test_tasks_of_a_group_must_fit_together(cluster) -> None:
+    two_cpus = api.ResourceRequirements(reservations=api.Resources(nano_cpus=2 * 10**9))
+    for name in ("first", "second"):
+        start(cluster, name, with_volume(cluster, resources=two_cpus))
+    cluster.add_node("small", cpus=3)
+    with pytest.raises(InvalidRequest, match="small can't run second"):
+        begin(cluster, "move", to_node="small")
+
+
+@pytest.mark.parametrize(("source", "node"), [("/var/run/docker.sock", "c"), ("/etc/hosts", "b")])
+def test_service_with_the_docker_socket_moves_to_a_manager(cluster, source, node) -> None:
+    cluster.change_node("c", lambda row: setattr(row, "role", api.NODE_ROLE_MANAGER))
+    spec = database(cluster)
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_BIND, source=source, target="/s")
+    cluster.update_service("db", spec)
+    assert row_of(cluster, begin(cluster, "move")).to_node_id == node
+
+
+def list_moves(cluster) -> list[api.Transfer]:
+    return [row for row in cluster.store.rows(api.Transfer) if row.by_drain]
+
+
+def test_drain_retries_an_early_failure_after_a_minute(cluster) -> None:
+    cluster.request(transfers.cancel(cluster.store, begin(cluster, "move"), "user"))
+    drain(cluster, "a")
+    answer(cluster, *list_steps(cluster)["fetch_images"], error="no such image")
+    skip_hours(cluster, 59 / HOUR_S)
+    assert not list_steps(cluster)
+    cluster.pass_time(1)
+    work(cluster)
+    assert node_of(cluster, "db") == "b"
+
+
+def test_data_follows_one_drain_after_another(cluster) -> None:
+    cluster.set_availability("c", DRAIN)
+    for node, other in ("ab", "ba", "ab"):
+        drain(cluster, node)
+        work(cluster)
+        assert node_of(cluster, "db") == other
+        end_drain(cluster, node)
+    assert not cluster.failures
+
+
+def end_drain(cluster, node: str) -> None:
+    spec = api.NodeSpec(availability=api.NODE_AVAILABILITY_ACTIVE)
+    cluster.change_node(node, lambda row: row.spec.CopyFrom(spec))
+
+
+def test_move_ends_with_its_drain(cluster) -> None:
+    begin(cluster, "backup")
+    drain(cluster, "a")
+    end_drain(cluster, "a")
+    assert [row.error for row in list_moves(cluster)] == ["The drain of a has ended."]
+
+
+def test_drain_waits_for_its_node_and_survives_the_leader(cluster) -> None:
+    cluster.say_goodbye("a")
+    drain(cluster, "a")
+    assert not list_moves(cluster)
+    end_drain(cluster, "a")
+    cluster.revive("a")
+    remove(cluster, "db")
+    cluster.slow = True
+    drain(cluster, "a")
+    cluster.fail_over()
+    cluster.obey()
+    assert list_moves(cluster)
+
+
+def test_drain_leaves_folders_and_global_services_data(cluster) -> None:
+    cluster.create_service("agent", with_volume(cluster, "logs", replicas=None))
+    cluster.unnamed_data["files"] = ["/srv"]
+    start(cluster, "files", with_volume(cluster, "/srv", placement=on("b")))
+    drain(cluster, "b")
+    assert not list_moves(cluster)
+
+
+def test_node_is_removed_while_its_drain_waits_to_retry(cluster) -> None:
+    drain(cluster, "a")
+    answer(cluster, *list_steps(cluster)["fetch_images"], error="no such image")
+    cluster.remove_node("a")
+    skip_hours(cluster, 0.5)
+    assert (len(list_moves(cluster)), cluster.failures) == (1, [])
+
+
+def test_new_leader_forgets_a_transfer_after_an_hour(cluster) -> None:
+    back_up(cluster)
+    cluster.fail_over()
+    skip_hours(cluster, 1 - 1 / HOUR_S)
+    assert cluster.store.rows(api.Transfer)
+    cluster.pass_time(1)
+    assert not cluster.store.rows(api.Transfer)
+
+
+def test_restored_volume_without_tasks_keeps_its_repository(cluster) -> None:
+    begin(
+        cluster, "restore", "old", [api.VolumeBackup(id="b", volumes=["old"])], origin="offsite/pg"
+    )
+    work(cluster)
+    assert row_of(cluster, begin(cluster, "backup", "old")).repository == "pg"
+
+
+def test_volumes_are_restored_after_all_were_abandoned(cluster) -> None:
+    remove(cluster, "db")
+    for name in ("data", "wal"):
+        choose(cluster, ABANDON, volume=name)
+    begin(cluster, "restore", found=[FOREIGN], origin="offsite/db", to_node="b")
+    work(cluster)
+    assert start(cluster, "new", database(cluster)) == "b"

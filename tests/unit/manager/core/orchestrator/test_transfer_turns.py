@@ -1,0 +1,196 @@
+"""Transfers take turns on volumes, nodes, managers and repositories."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.transfers.turns import waits_for
+from swarm.model.transfers import gate_report_id, has_ended
+from tests.support.data_cluster import db
+from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
+from tests.unit.manager.core.orchestrator.test_transfers import (
+    add_target,
+    begin,
+    row_of,
+    skip_hours,
+)
+
+PAUSE, RESUME, UPLOAD = api.BACKUP_STAGE_PAUSE, api.BACKUP_STAGE_RESUME, api.BACKUP_STAGE_UPLOAD
+
+
+def with_services(*specs: api.ServiceSpec) -> Blog:
+    blog = Blog()
+    add_target(blog, "s3:host/bucket", is_default=None, schedule="manual")
+    if specs:
+        blog.deploy(*specs)
+    return blog
+
+
+@pytest.fixture
+def crowded() -> Blog:
+    """Return a cluster with g_data, g_x and g_y on node a, and g_files on b."""
+    specs = [db(f"{name}:/d", name=name) for name in ("g_x", "g_y")]
+    for spec in specs:
+        spec.task.placement.constraints.append("node.hostname==a")
+    return with_services(*specs)
+
+
+def add_manager(blog: Blog, node: str) -> None:
+    blog.propose(lambda draft: draft.create(api.Member(id="2", raft_id=2, node_id=node)))
+
+
+def nodes_at(blog: Blog, action: str) -> list[str]:
+    return sorted(node for node, step in blog.list_steps() if step.HasField(action))
+
+
+def reason_of(blog: Blog, key: str) -> str:
+    return waits_for(blog.store, row_of(blog, key))
+
+
+def is_upload(_node: str, step: api.VolumeStep) -> bool:
+    return step.back_up.gate.stage == UPLOAD
+
+
+def test_node_makes_two_backups_at_a_time(crowded) -> None:
+    first, _, third, _ = (begin(crowded, "backup", f"g_{n}") for n in ("data", "x", "y", "files"))
+    crowded.work(skip=has_action("back_up"))
+    assert nodes_at(crowded, "back_up") == ["a", "a", "b"]
+    assert reason_of(crowded, third).startswith("the backup of")
+    crowded.work(skip=lambda _, step: step.transfer_id not in (first, third))
+    assert has_ended(row_of(crowded, third))
+
+
+def test_manager_opens_two_repositories_for_backups(crowded) -> None:
+    keys = [begin(crowded, "backup", name) for name in ("g_data", "g_x", "g_files")]
+    assert [reason_of(crowded, key) for key in keys] == ["", "", "a manager that is free"]
+    begin(crowded, "restore", "g_y", [api.VolumeBackup(id="b", volumes=["g_y"])])
+    assert nodes_at(crowded, "prepare_repository") == ["c"] * 3, "a restore doesn't wait for them"
+    add_manager(crowded, "a")
+    assert nodes_at(crowded, "prepare_repository") == ["a", "c", "c", "c"]
+
+
+def test_work_as_a_manager_takes_none_of_a_nodes_turns(crowded) -> None:
+    crowded.say_goodbye("c")
+    add_manager(crowded, "b")
+    for name in ("g_data", "g_x", "g_files"):
+        begin(crowded, "backup", name)
+    crowded.work(skip=has_action("back_up"))
+    assert nodes_at(crowded, "back_up") == ["a", "a", "b"]
+
+
+@pytest.mark.parametrize("is_demoted", [True, False])
+def test_another_manager_takes_over_the_repository(is_demoted: bool) -> None:
+    blog = with_services()
+    key = begin(blog, "backup", "g_data")
+    if is_demoted:
+        blog.propose(lambda draft: draft.delete(api.TABLE_MEMBER, "1"))
+    else:
+        blog.say_goodbye("c")
+    add_manager(blog, "b")
+    assert nodes_at(blog, "prepare_repository") == ["b"]
+    blog.work()
+    assert row_of(blog, key).backup.id
+
+
+def test_backup_starts_when_a_managers_agent_returns() -> None:
+    blog = with_services()
+    blog.change_node("c", lambda row: setattr(row, "role", api.NODE_ROLE_MANAGER))
+    blog.say_goodbye("c")
+    assert reason_of(blog, begin(blog, "backup", "g_data")) == "a manager that is free"
+    blog.revive("c")
+    assert nodes_at(blog, "prepare_repository") == ["c"]
+
+
+def test_node_uploads_and_downloads_two_parts_at_a_time(crowded) -> None:
+    crowded.begin_backup()
+    assert nodes_at(crowded, "prepare_repository") == ["c", "c"]
+    crowded.work(skip=is_upload)
+    assert sorted(one[0] for one in crowded.list_steps() if is_upload(*one)) == ["a", "a", "b"]
+    crowded.work()
+    keys = crowded.begin_restore()
+    crowded.work(skip=has_action("download"))
+    assert nodes_at(crowded, "download") == ["a", "a", "b"]
+    crowded.work()
+    assert {(row_of(crowded, key).phase, row_of(crowded, key).error) for key in keys} == {
+        (api.TRANSFER_PHASE_DONE, "")
+    }
+
+
+def test_replicas_take_turns_in_their_repository() -> None:
+    blog = with_services()
+    blog.deploy(db("g_own:/d", name="g_pair", replicas=2), prune=True)
+    blog.begin_backup()
+    assert nodes_at(blog, "prepare_repository") == ["c"]
+    blog.work(skip=lambda _, step: step.back_up.gate.stage == RESUME)
+    assert [step.back_up.gate.stage for _, step in blog.list_steps()] == [RESUME, RESUME]
+    blog.slow = True  # The leader sees both reports in one pass.
+    for node, step in blog.list_steps():
+        awaited = api.BackupGate(stage=UPLOAD)
+        blog.answer(node, api.StepResult(step_id=gate_report_id(step.id), awaited=awaited))
+    blog.drop()
+    assert sorted(step.back_up.gate.stage for _, step in blog.list_steps()) == [RESUME, UPLOAD]
+
+
+def test_stacks_backup_waits_as_a_whole_for_a_busy_volume() -> None:
+    blog = with_services()
+    begin(blog, "backup", "g_data")
+    assert [reason_of(blog, key) for key in blog.begin_backup()] == ["the backup of g_data"] * 2
+
+
+def test_move_waits_for_a_backup_and_for_the_previous_move() -> None:
+    blog = with_services()
+    begin(blog, "backup", "g_data")
+    assert reason_of(blog, begin(blog, "move", "g_data")) == "the backup of g_data"
+    blog.work(skip=has_action("retire"))
+    assert reason_of(blog, begin(blog, "move", "g_data")) == "the move of g_data"
+    blog.work()
+    assert blog.task().node_id == "a"
+
+
+def test_move_waits_for_a_job_but_a_backup_doesnt() -> None:
+    job = db("g_data:/d", name="g_job")
+    job.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    blog = with_services(job)
+    assert has_ended(row_of(blog, blog.back_up()))
+    key = begin(blog, "move", "g_data")
+    blog.work()
+    assert (reason_of(blog, key), blog.task().node_id) == ("the job g_job to end", "a")
+    blog.report(blog.task("g_job"), api.TASK_STATE_COMPLETE)
+    blog.obey()
+    blog.work()
+    assert blog.task().node_id == "b"
+
+
+@pytest.mark.parametrize(
+    ("stage", "patience_s", "next_stages"),
+    [(api.BACKUP_STAGE_FIRST_PASS, 7200, [PAUSE, RESUME]), (PAUSE, 60, [RESUME, RESUME])],
+)
+def test_gate_opens_without_a_part_that_is_late(stage, patience_s: int, next_stages) -> None:
+    blog = with_services()
+    keys = blog.begin_backup()
+    is_on_b = has_action("back_up", "b")
+    blog.work(skip=lambda node, step: is_on_b(node, step) and step.back_up.gate.stage == stage)
+    skip_hours(blog, (patience_s - 1) / 3600)
+    assert [row_of(blog, key).gate.stage for key in keys] == [stage, stage]
+    blog.pass_time(1)
+    assert [row_of(blog, key).gate.stage for key in keys] == next_stages
+    report_id = gate_report_id(next(step.id for node, step in blog.list_steps() if node == "b"))
+    blog.answer("b", api.StepResult(step_id=report_id, awaited=api.BackupGate(stage=PAUSE)))
+    blog.work(skip=is_on_b)
+    assert has_ended(row_of(blog, keys[0])), "the late part holds up nothing any more"
+
+
+def test_replicas_backup_starts_when_the_repository_is_free() -> None:
+    blog = with_services(db("g_own:/d", name="g_pair", replicas=2))
+    keys = [begin(blog, "backup", "g_own", node=node) for node in "ab"]
+    assert reason_of(blog, keys[1]) == "the backup of g_own"
+    blog.work()
+    assert len(blog.listed["g_pair"]) == 2
+
+
+def test_stack_that_has_waited_long_still_pauses_together() -> None:
+    blog = with_services()
+    begin(blog, "backup", "g_data")
+    key, _ = blog.begin_backup()
+    skip_hours(blog, 3)
+    blog.work()
+    assert blog.record().backup.whole_set_id == key
