@@ -8,7 +8,6 @@ from swarm import api
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.settings import AUTOSCALE_MAX, MULTI_WRITER
 from swarm.model.units import NS_PER_HOUR
-from swarm.model.updates import is_rolling_back
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.violation import Violation
 from swarm.simulation.world.cluster import Cluster
@@ -119,13 +118,10 @@ class DataInvariants:
 
 def check_request(view: View, transaction: api.Transaction) -> None:
     """Check the specs of a request that the leader has accepted while its store was `view`."""
-    rows = [change.replace.service for change in transaction.changes]
     for row in (change.create.service_revision for change in transaction.changes):
         if view.service(row.service_id) is not None:
             _check_visible(view, row)
-            # A rollback returns to writers that the user has had before.
-            if not any(map(is_rolling_back, rows)):
-                _check_writers(view.current_spec(row.service_id), row.spec)
+            _check_writers(view.current_spec(row.service_id), row.spec)
 
 
 def _check_writers(old: api.ServiceSpec, new: api.ServiceSpec) -> None:

@@ -100,7 +100,7 @@ def update(
     _check_unchangeable(old_spec, spec)
     if not is_rollback:
         _check_fits_canary(current, old_spec, spec)
-    volume_writers.check_scaling(view, old_spec, spec)
+    volume_writers.check_scaling(view, old_spec, spec, is_rollback=is_rollback)
     if spec.annotations.name != current.name:
         objects.check_name_free(view, api.Service, spec.annotations.name)
     if spec != old_spec or (is_job(spec) and not is_scheduled(current)):
@@ -137,6 +137,7 @@ def rollback(
     secret_config_references.check_exist(view, current, revision, earlier)
     networks.check_exist(view, current, revision, earlier)
     images.check_exists(view, current, revision)
+    volume_writers.check_scaling(view, view.current_spec(service_id), earlier, is_rollback=True)
     service, row = next_revision(view, current, earlier, who, is_rollback=True)
     is_abort = has_canary(current) and revision == current.previous_revision
     service.previous_revision = 0 if is_abort else current.revision

@@ -19,9 +19,12 @@ from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.volumes import is_local_volume, writable_sources
 
 SHARING_HINT = f"If the program can share its files, add the label {MULTI_WRITER.label}=true."
+_ROLLBACK_HINT = "Instead of a rollback, update it to the older settings with one replica."
 
 
-def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> None:
+def check_scaling(
+    view: View, old: api.ServiceSpec, new: api.ServiceSpec, *, is_rollback: bool = False
+) -> None:
     """Raise InvalidRequest if an update gives a volume with one writer several writers."""
     if most_replicas(new) <= 1 or most_replicas(old) > 1 or MULTI_WRITER.value_in(new):
         return
@@ -34,7 +37,7 @@ def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> Non
         raise FailedPrecondition(
             f"Service {name} can't have {most_replicas(new)} replicas, because all of them "
             f"would write to {describe_data(view, volume)}. That destroys a database. "
-            f"{SHARING_HINT}"
+            f"{_ROLLBACK_HINT if is_rollback else SHARING_HINT}"
         )
 
 

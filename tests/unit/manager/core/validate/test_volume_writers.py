@@ -1,0 +1,111 @@
+"""Requests that would give a volume several writers."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.validate.service import find_warnings
+from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
+from swarm.model.stacks import RUN_LABEL
+from tests.support.data_cluster import DataCluster, db
+from tests.unit.manager.core.orchestrator.test_data_placement import labelled
+from tests.unit.manager.core.validate.test_visible_data import running
+
+
+def as_job(spec: api.ServiceSpec, count: int = 1) -> api.ServiceSpec:
+    spec.replicated_job.max_concurrent = spec.replicated_job.total_completions = count
+    return spec
+
+
+def warn(cluster, spec: api.ServiceSpec) -> str:
+    return " ".join(find_warnings(cluster.store, spec))
+
+
+def test_rollback_cannot_bring_back_a_second_writer() -> None:
+    cluster = DataCluster()
+    cluster.remove_node("b")
+    cluster.deploy(db("data:/d", replicas=2))
+    cluster.deploy(db("data:/d"))
+    with pytest.raises(InvalidRequest, match=r"can't have 2 replicas.*Instead of a rollback"):
+        cluster.roll_back(cluster.task().service_id)
+    with pytest.raises(InvalidRequest, match=r"can't have 2 replicas.*Instead of a rollback"):
+        cluster.roll_back_to(1)
+    cluster.deploy(labelled(db("data:/d", replicas=2), MULTI_WRITER.label))
+    cluster.deploy(db("data:/d"))
+    cluster.roll_back(cluster.task().service_id)
+
+
+def test_service_that_starts_with_several_writers_scales() -> None:
+    cluster = DataCluster()
+    for replicas in (0, 2, 3, 0, 2):
+        cluster.deploy(db("data:/d", replicas=replicas))
+    assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1}
+
+
+def test_folder_on_shared_storage_may_get_more_writers() -> None:
+    running("/srv:/d").deploy(labelled(db("/srv:/d", replicas=2), SHARED_VOLUMES.label, "/srv"))
+
+
+def test_parallel_job_is_warned_of_its_writers() -> None:
+    assert "2 replicas write" in warn(DataCluster(), as_job(db("data:/d"), 2))
+
+
+@pytest.mark.parametrize(("before", "is_warned"), [("/d", True), ("former:/d", False)])
+def test_start_first_is_warned_of_an_anonymous_volume(before, is_warned) -> None:
+    spec = db()
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    assert ("start-first" in warn(running(before), spec)) == is_warned
+
+
+def test_twin_is_named_only_if_both_write_the_same_files() -> None:
+    mounts = "data:/d:one", "log:/x"
+    cluster = running(*mounts)
+    for mount in ("data:/d", "data:/d:one/part"):
+        assert "same program on volume data" in warn(cluster, db(mount, name="twin"))
+    twin = db("data:/r:one", "data:/d:two", "log:/x", name="twin")
+    twin.task.container.mounts[0].read_only = True
+    assert "volume log" in warn(cluster, twin)
+    assert "volume data" not in warn(cluster, twin)
+    cluster.deploy(db(*mounts, replicas=0))
+    assert "same program" not in warn(cluster, twin)
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        as_job(db("data:/d", name="g_new")),
+        labelled(db("data:/d", name="g_new"), RUN_LABEL),
+        db("data:/d", name="g_new", replicas=0),
+        db("/etc/db.conf:/c", name="g_new"),
+        db("{{.Service.Name}}:/x", name="g_new"),
+    ],
+)
+def test_only_a_second_server_on_the_data_needs_prune(spec) -> None:
+    running("data:/d", "/etc/db.conf:/c", "{{.Service.Name}}:/x").deploy(spec)
+
+
+def test_service_that_never_ran_is_renamed_without_prune() -> None:
+    cluster, waiting = DataCluster(), db("data:/d")
+    waiting.task.placement.constraints.append("node.hostname==z")
+    cluster.deploy(waiting)
+    cluster.deploy(db("data:/d", name="g_pg"))
+
+
+def test_built_service_is_a_rename_only_on_the_same_volume() -> None:
+    def built(name: str, *mounts: str) -> api.ServiceSpec:
+        spec = db(*mounts, name=f"g_{name}")
+        spec.task.container.image = f"g-{name}"
+        return spec
+
+    cluster = DataCluster()
+    cluster.deploy(built("db", "data:/x"))
+    with pytest.raises(InvalidRequest, match="beside g_db"):
+        cluster.deploy(built("pg", "data:/x"))
+    cluster.deploy(built("web"))
+
+
+@pytest.mark.parametrize("old", [as_job(db(name="g_init")), labelled(db(name="g_run"), RUN_LABEL)])
+def test_server_is_no_renamed_job_or_container(old) -> None:
+    cluster = DataCluster()
+    cluster.deploy(old)
+    cluster.deploy(db(), prune=True)
