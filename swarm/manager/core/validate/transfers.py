@@ -9,7 +9,7 @@ from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.store.kinds import by_owner, by_set
+from swarm.manager.core.store.kinds import by_owner, by_set, by_writing_service
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers import backups, copies
 from swarm.manager.core.transfers.obstacles import choose_destination, find_obstacle, is_irrevocable
@@ -117,6 +117,8 @@ class Subject:
         rows = records.records_named(self.view, self.name)
         if own.service_id:
             rows = self.view.find(api.VolumeRecord, by_owner, own.service_id)
+        elif is_folder(self.name):  # Unrelated services may use the same path on other nodes.
+            rows = [row for row in rows if {*by_writing_service(row)} & {*by_writing_service(own)}]
         active = (row for row in rows if row.writers and not row.abandoned)
         return any((row.node_id, row.slot) != (own.node_id, own.slot) for row in active)
 
