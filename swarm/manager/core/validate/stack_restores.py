@@ -141,14 +141,18 @@ class _Restore:
     def __post_init__(self) -> None:
         self.data = data_of_stack(self.draft, self.into)
 
-    def rank_part(self, part: Part) -> tuple[bool, bool]:
-        """Order the parts, so that one of a lost replica can't take another replica's volume."""
+    def rank_part(self, part: Part) -> tuple[bool, ...]:
+        """Order the parts, so that a lost replica can't take another replica's volume or node."""
         repository, backup = self._rename(part.origin.repository), part.backup
         own = [row for row in self.data if repository in by_writing_service(row)]
         return (
             all(row.backup.last.series != backup.series for row in own),
             all(row.hostname != backup.hostname for row in own),
+            not transfers.node_if_up(self.draft, self._find_former_node(backup)),
         )
+
+    def _find_former_node(self, backup: api.VolumeBackup) -> str:
+        return next((node.id for node in self.draft.nodes_by_hostname(backup.hostname)), "")
 
     def add_part(self, part: Part) -> None:
         view, backup = self.draft, part.backup
@@ -172,9 +176,8 @@ class _Restore:
         origin = objects.require(view, api.BackupTarget, part.origin.target_id), part.origin[1]
         row = transfers.restore_row(subject, self.ids.new(), origin, backup, sources)
         row.set_id = self.rows[0].id if self.rows else row.id
-        node_id = row.node_id
-        if not node_id:  # The node that had the data probably meets the service's constraints.
-            node_id = next((node.id for node in view.nodes_by_hostname(backup.hostname)), "")
+        # The node that had the data probably meets the service's constraints.
+        node_id = row.node_id or self._find_former_node(backup)
         self.add_row(transfers.checked(view, row, transfers.node_if_up(view, node_id)))
 
     def add_row(self, row: api.Transfer) -> None:
