@@ -45,7 +45,7 @@ def _name_all(view: View, rows: Iterable[api.VolumeRecord]) -> str:
 
 
 def _describe_kept(view: View, transaction: api.Transaction) -> Iterator[str]:
-    deleted = (change.delete for change in transaction.changes if change.HasField("delete"))
+    deleted = (change.delete for change in transaction.changes)
     ids = [one.id for one in deleted if one.table == api.TABLE_SERVICE]
     services = filter(None, map(view.service, ids))
     rows = (row for service in services for row in anonymous.owned_by(view, service))

@@ -188,8 +188,9 @@ class _Data:
 
     def _judge_successor(self, path: str) -> Iterator[HiddenData]:
         mount = _mount_over(self._new_mounts, path)
-        name = self._name_of(mount) if mount and _is_at(mount, path) else ""
-        if not (mount and _is_at(mount, path)) or is_anonymous_mount(mount):
+        if mount and _is_at(mount, path) and not is_anonymous_mount(mount):
+            name = self._name_of(mount)
+        else:
             name = self._find_anonymous(path)
         # Outside a stack, a new service without the mount may only reuse a name.
         is_same_service = self.old or mount or stack_of(self.new.spec.annotations.labels)

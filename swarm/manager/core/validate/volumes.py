@@ -129,9 +129,7 @@ def with_records(
             driver=_LOCAL_DRIVER,
             in_use=True,  # Nothing can prune it.
             node_removed=node is None,
-            is_lost=(node is None or is_down(node))
-            and records.holds_data(record)
-            and has_data_to_copy(view, record),
+            is_lost=is_down(node) and records.holds_data(record) and has_data_to_copy(view, record),
         )
         yield _with_record(view, volume, record, status, now_ns)
 
