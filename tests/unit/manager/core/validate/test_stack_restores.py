@@ -193,6 +193,7 @@ def test_copy_of_a_lost_replica_gets_a_node_of_its_own(cluster, hostname) -> Non
     parts = part(hostname="lost", count=2), part(hostname=hostname, number=2, count=2)
     rows = restore(cluster.store, *parts, as_name="test")
     assert sorted(row.to_node_id for row in rows) == ["a", "b"]
+    assert hostname == "gone" or rows[0].to_node_id == rows[0].backup.hostname
 
 
 def test_external_volume_of_a_removed_service_is_restored(cluster) -> None:

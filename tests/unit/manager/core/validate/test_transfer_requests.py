@@ -145,9 +145,12 @@ def test_record_counts_only_for_its_target_and_cluster(view, origin, incarnation
     assert restore(view, found=found, origin=origin).backup.id == chosen
 
 
-def test_replica_gets_its_own_backup_without_a_warning(view) -> None:
+@pytest.mark.parametrize("other", ["g_db", "g_web"])
+def test_replica_gets_its_own_backup_without_a_warning(view, other) -> None:
     own, newer = backup("own"), backup("newer", series="sibling", at_ns=9)
-    view = with_rows(view, record(backup=status(own)), record(node="b", backup=status(newer)))
+    view = with_rows(
+        view, record(backup=status(own)), record("data", "b", other, backup=status(newer))
+    )
     row = restore(view, found=[own, newer], node="a")
     assert (row.backup.id, row.warning) == ("own", "")
 

@@ -8,10 +8,14 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.recovery import _next_incarnation
+from swarm.manager.core.validate import service
+from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
-from swarm.model.settings import CANARY, MULTI_WRITER
+from swarm.model.settings import CANARY, MULTI_WRITER, SHARED_VOLUMES
 from tests.support.data_cluster import DataCluster, db
 from tests.support.small_cluster import SECOND
+from tests.support.volume_records import add_rows, change_record, record
+from tests.unit.manager.core.orchestrator.test_data_placement import have, labelled
 
 
 def running(*mounts: str, replicas: int | None = 1) -> DataCluster:
@@ -31,9 +35,11 @@ def running(*mounts: str, replicas: int | None = 1) -> DataCluster:
         ("", "data:/d/part"),
         ("/x/y", "data:/x"),
         ("/x", ""),
+        ("/x /x/y", "/x"),
         ("data:/d", ""),
         ("data:/d", "/d"),
         ("data:/d", "other:/d"),
+        ("data:/d", "{{.Task.ID}}:/d"),
         ("data:/d", "data:/d:part"),
         ("data:/d", "data:/d other:/d/part"),
         ("data:/wrong", "data:/d"),
@@ -101,6 +107,7 @@ def test_plan_refuses_to_hide_a_volume_of_0_2_0(replicas) -> None:
     change = api.PlannedChange(deploy_stack={"name": "g", "services": [named]})
     with pytest.raises(InvalidRequest, match=r"--from [0-9a-f]{12} data"):
         plan(cluster.store, [change], cluster.ids, cluster.now_ns)
+    cluster.deploy(db("log:/x", replicas=replicas))
 
 
 def test_mount_cannot_be_dropped_between_down_and_up() -> None:
@@ -153,6 +160,12 @@ def test_no_replica_is_added_while_a_new_mount_waits() -> None:
         cluster.deploy(three)
 
 
+def test_replica_is_added_with_a_mount_that_does_not_wait() -> None:
+    cluster = running()
+    cluster.choose("g_db:/d", service="g_db")
+    cluster.deploy(db("data{{.Task.Slot}}:/d", replicas=2))
+
+
 def test_stopped_service_starts_only_on_its_new_mount() -> None:
     cluster, spec = running(), db("data:/d", replicas=2)
     spec.annotations.labels[CANARY.label] = "1"
@@ -179,7 +192,7 @@ def test_copy_that_may_differ_gets_a_warning(event) -> None:
     cluster = DataCluster()
     cluster.deploy(db("data:/d"), db("copy:/d", name="g_trial"))
     copied = api.VolumeRecord(lineage="db", written_at_ns=cluster.now_ns - 1)
-    cluster.change_records(lambda record: record.MergeFrom(copied))
+    cluster.change_records(lambda row: row.MergeFrom(copied))
     if event == "written":
         cluster.deploy(db("data:/d"), db("copy:/d", "/x", name="g_trial"))
     else:
@@ -195,7 +208,7 @@ def test_rollback_returns_to_other_data_but_not_to_older_data() -> None:
     assert "no longer has the volume data at /d" in cluster.roll_back_to(1)
     assert cluster.rows() == ["row"]
     copied = api.VolumeRecord(lineage="db", written_at_ns=cluster.now_ns - 1)
-    cluster.change_records(lambda record: record.MergeFrom(copied))
+    cluster.change_records(lambda row: row.MergeFrom(copied))
     assert cluster.roll_back_to(2) == ""
     with pytest.raises(InvalidRequest, match="g_db:/d lacks later writes"):
         cluster.roll_back_to(1)
@@ -255,6 +268,11 @@ def test_global_service_needs_the_data_on_each_node() -> None:
     cluster.change_node("a", lambda node: node.description.volumes.add(name="data"))
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("data:/d", replicas=None))
+    add_rows(cluster, record(writer="", adopted=True))
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("data:/d", replicas=None))
+    have(cluster, "b")
+    cluster.deploy(db("data:/d", replicas=None))
 
 
 def test_global_service_keeps_a_volume_that_it_has_found() -> None:
@@ -274,6 +292,8 @@ def test_alias_gives_up_global_volumes_of_different_names() -> None:
     cluster = running(replicas=None)
     row = next(iter(cluster.store.rows(api.VolumeRecord)))
     cluster.propose(lambda draft: draft.create(copy_with(row, id="x@c", name="x", node_id="c")))
+    with pytest.raises(InvalidRequest, match="2 volumes match"):
+        cluster.choose("g_db:/d")
     cluster.choose("g_db:/d", service="g_db")
     cluster.deploy(db("data:/d", replicas=None))
 
@@ -281,9 +301,163 @@ def test_alias_gives_up_global_volumes_of_different_names() -> None:
 @pytest.mark.parametrize("before", ["old:/d", "/srv:/d"])
 def test_path_is_learned_from_a_running_task(before) -> None:
     cluster = running(before)
-    cluster.change_records(lambda record: record.writers[0].ClearField("target"))
+    cluster.change_records(lambda row: row.writers[0].ClearField("target"))
     cluster.fail_over()
     cluster.pass_time(1)
     cluster.down()
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("data:/d"))
+
+
+def test_consent_can_be_withdrawn_and_is_for_one_service() -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("data:/d"), other := db("data:/d", name="g_b"))
+    cluster.choose("data", service="g_db")
+    cluster.choose("data", service="g_db", action=api.VOLUME_ACTION_UNDO)
+    with pytest.raises(InvalidRequest, match="service g_db has"):
+        cluster.deploy(db("new:/d"), other)
+    cluster.choose("data", service="g_db")
+    cluster.deploy(db("new:/d"), other)
+
+
+def test_consent_of_a_stopped_service_covers_one_change() -> None:
+    cluster = running("data:/d")
+    cluster.choose("data", service="g_db")
+    cluster.deploy(db("data:/d", "log:/x", replicas=0))
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("new:/d"))
+
+
+@pytest.mark.parametrize("fields", [{"abandoned": True}, {"created": False}, {"writer": ""}])
+def test_volume_without_files_is_no_replacement(fields) -> None:
+    cluster = running("old:/d")
+    add_rows(cluster, record(**{"node": "removed", "writer": "other"} | fields))
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("data:/d"))
+
+
+def test_chosen_volume_is_guarded_until_it_is_abandoned() -> None:
+    cluster = running("data:/d")
+    cluster.down()
+    have(cluster, "a")
+    change_record(cluster, "data", created=False)
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("new:/d"))
+    cluster.choose("data")
+    cluster.deploy(db("new:/d"))
+
+
+def test_mount_of_shared_storage_can_be_dropped() -> None:
+    cluster = running("/srv:/d")
+    cluster.deploy(labelled(db("/srv:/d"), SHARED_VOLUMES.label, "/srv"))
+    cluster.deploy(db())
+
+
+def test_unrelated_data_is_not_taken_for_an_older_copy() -> None:
+    cluster = running("old:/d")
+    change_record(cluster, "old", lineage="db", written_at_ns=cluster.now_ns)
+    add_rows(cluster, record(writer="", adopted=True, lineage="other"))
+    assert "no longer has the volume old" in cluster.deploy(db("data:/d"))
+
+
+def test_filled_or_read_only_volume_may_cover_a_part() -> None:
+    cluster, spec = running("data:/d"), db("conf:/d/conf", "filled:/d/part", "data:/d")
+    spec.task.container.mounts[0].read_only = True
+    have(cluster, "b", "filled")
+    assert "no longer" not in cluster.deploy(spec)
+
+
+def test_new_volume_may_cover_a_part_that_was_covered() -> None:
+    running("data:/d", "/etc/db:/d/conf").deploy(db("data:/d", "conf:/d/conf"))
+
+
+def test_new_volume_above_an_images_volume_is_refused() -> None:
+    cluster = running("data:/var/lib")
+    change_record(cluster, full_name(cluster.store, "g_db:/d"), target="/var/lib/db/files")
+    with pytest.raises(InvalidRequest, match="g_db:/var/lib/db/files"):
+        cluster.deploy(db("data:/var/lib", "new:/var/lib/db"))
+    assert "no longer" not in cluster.deploy(db("data:/var/lib", "log:/x"))
+
+
+def test_mount_above_an_anonymous_volume_can_be_dropped() -> None:
+    cluster = running("/etc/db:/x")
+    change_record(cluster, full_name(cluster.store, "g_db:/d"), target="/x/declared")
+    cluster.deploy(db())
+
+
+def test_volume_that_nobody_inherits_is_guarded_too() -> None:
+    cluster = running()
+    change_record(cluster, full_name(cluster.store, "g_db:/d"), is_temporary=True)
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("data:/d"))
+
+
+def test_namesakes_volume_in_another_stack_is_no_way_back() -> None:
+    cluster = running("data:/d")
+    other = record("f" * 64, service_id="gone", service_name="g_db", stack="other", target="/d")
+    add_rows(cluster, copy_with(other, slot=1))
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db())
+
+
+def test_filled_volume_above_the_path_is_no_replacement() -> None:
+    cluster = running("data:/x/y")
+    have(cluster, "a", "filled")
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("filled:/x"))
+
+
+def test_service_returns_to_its_anonymous_volume() -> None:
+    cluster = running("/x/y")
+    cluster.choose("g_db:/x/y", service="g_db")
+    cluster.deploy(db("data:/x/y"))
+    assert "no longer has the volume data" in cluster.deploy(db("/x/y"))
+
+
+def test_anonymous_volume_is_guarded_under_its_full_name() -> None:
+    cluster = running("/d")
+    assert cluster.deploy(db(f"{full_name(cluster.store, 'g_db:/d')}:/d")) == ""
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db("new:/d"))
+
+
+def test_name_outside_a_stack_is_reused_without_the_mount() -> None:
+    def create(*mounts: str) -> None:
+        cluster.submit(service.create(cluster.store, db(*mounts, name="db"), cluster.ids, "ann"))
+
+    cluster = DataCluster()
+    create("data:/x")
+    key = cluster.task("db").service_id
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.submit(service.update(cluster.store, key, 0, db(name="db"), "ann"))
+    cluster.remove_service(key)
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        create("new:/x")
+    create()
+
+
+def test_job_is_guarded_until_it_is_removed() -> None:
+    cluster, old, new = DataCluster(), db("data:/d"), db("new:/d")
+    old.replicated_job.total_completions = new.replicated_job.total_completions = 1
+    cluster.deploy(old)
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(new)
+    cluster.down()
+    cluster.deploy(new)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "remedy"),
+    [
+        ("/srv:/d", "data:/d", "--from a:/srv data`.* first.$"),
+        ("data:/d", "data:/d part:/d/x", "--from a:FOLDER part`"),
+        ("data:/d", "/new:/d", "Keep that mount"),
+        ("data:/d log:/x", "log:/d log:/x", "Keep that mount"),
+        ("data:/d data:/x", "data:/x", "At /d, "),
+        ('{{index .Service.Labels "com.docker.stack.namespace"}}:/d', "data:/d", "--from g data`"),
+    ],
+)
+def test_refusal_suggests_a_copy_only_if_it_would_work(before, after, remedy) -> None:
+    cluster = running(*re.findall(r"\S.*?:\S+", before))
+    with pytest.raises(InvalidRequest, match=remedy):
+        cluster.deploy(db(*after.split()))

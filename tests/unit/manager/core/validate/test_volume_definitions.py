@@ -26,6 +26,7 @@ def view() -> Draft:
     [
         (api.Volume(name="data"), "already exists"),
         (api.Volume(name="../up"), "volume's name"),
+        (api.Volume(name="new", labels={"": "x"}), "volume labels"),
         (api.Volume(name="far", driver="rexray"), "volume-driver=rexray"),
     ],
 )
@@ -47,3 +48,21 @@ def test_volume_is_listed_on_its_nodes_or_else_once(view: Draft, node_ids: list[
     listed = volumes.with_definitions(view, [api.Volume(name="data", node_id=n) for n in node_ids])
     assert [volume.node_id for volume in listed] == (node_ids or [""])
     assert {volume.labels["team"] for volume in listed} == {"shop"}
+
+
+def test_definition_leaves_other_mounts_unchanged(view: Draft) -> None:
+    view.create(api.Volume(id="plain", name="plain", driver="local"))
+    mounts = [
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, source="plain"),
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", volume_driver="rexray"),
+        api.Mount(type=api.MOUNT_TYPE_BIND, source="data"),
+    ]
+    volumes.apply_definitions(view, container := api.ContainerSpec(mounts=mounts))
+    assert list(container.mounts) == mounts
+
+
+def test_number_of_definitions_is_limited(view: Draft, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(volumes, "VOLUME_DEFINITIONS_MAX", 2)
+    view.create(volumes.create(view, api.Volume(name="last"), IDS, "me").changes[0].create.volume)
+    with pytest.raises(InvalidRequest, match="At most 2 volumes"):
+        volumes.create(view, api.Volume(name="more"), IDS, "me")

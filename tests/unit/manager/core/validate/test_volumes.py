@@ -93,6 +93,12 @@ def test_stopped_service_and_previous_spec_keep_volumes() -> None:
     assert "long-ago" in volumes.referenced_names(cluster.view)
 
 
+def test_service_with_a_long_history_keeps_its_volume() -> None:
+    view = Cluster(*["old"] * 60, "now").view
+    assert view.services_to_prune()
+    assert "now" in volumes.referenced_names(view)
+
+
 def test_tasks_of_removed_service_keep_their_volumes() -> None:
     cluster = Cluster("data")
     cluster.run("t1", "n1", desired=api.TASK_STATE_SHUTDOWN)
@@ -125,11 +131,14 @@ def test_pending_task_keeps_its_volume_in_use(node_id: str, state: api.TaskState
     assert cluster.users("data", "n1") == "t1"
 
 
-def test_anonymous_volume_is_needed_while_service_exists() -> None:
+@pytest.mark.parametrize("is_chosen", [False, True])
+def test_anonymous_volume_is_needed_while_service_exists(is_chosen: bool) -> None:
     """`volume prune` must keep the data even while the service is scaled to 0."""
     cluster = Cluster("data")
     volume = api.NodeVolume(name="cafe", service_id="s", slot=1)
     cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=[volume])))
+    if is_chosen:
+        cluster.view.create(api.VolumeRecord(id="cafe@n1", name="cafe", node_id="n1", adopted=True))
     needed = volumes.NeededVolumes(cluster.view)
     places = [("n1", "cafe"), ("n2", "cafe"), ("n1", "data"), ("n1", "other")]
     assert [needed.has(*place) for place in places] == [True, False, True, False]
@@ -176,3 +185,17 @@ def test_spec_is_read_once_for_many_volumes(monkeypatch: pytest.MonkeyPatch) -> 
     with pytest.raises(InvalidRequest, match=r"remove data-1: .* \[t0, t1, t2\]"):
         volumes.check_free(cluster.view, [api.VolumePlace(name=n, node_id="n1") for n in names])
     assert read_spec.call_count == 1
+
+
+def test_definition_is_in_use_by_a_task_on_any_node() -> None:
+    cluster = Cluster("data")
+    cluster.view.create(api.Node(id="n1"))
+    cluster.run("t1", "n1")
+    assert cluster.users("data", "") == "t1"
+
+
+def test_volumes_on_several_nodes_are_checked_separately() -> None:
+    cluster = Cluster("data")
+    cluster.run("t1", "n1")
+    places = [api.VolumePlace(name="data", node_id="n2"), api.VolumePlace(name="x", node_id="n1")]
+    volumes.check_free(cluster.view, places)
