@@ -92,6 +92,9 @@ def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> R
         result.trace = trace.last_lines(_TRACE_LINES)
         if violation.__cause__ is not None:
             result.trace += traceback.format_exception(violation.__cause__)[-4:]
+    except Exception as error:
+        error.add_note(f"The simulator has failed in seed {scenario.seed}.")
+        raise
     result.virtual_s = cluster.loop.now
     result.events = cluster.invariants.checked
     result.faults = nemesis.counts

@@ -71,6 +71,8 @@ class History:
         self._refused: dict[str, str] = {}
         # The store version at which each service revision was written (revision 0 is a removal).
         self._services: dict[str, list[tuple[int, int]]] = {}
+        # Maps a service's id to the time of its last change. The reconciler's next one begins then.
+        self._written_at: dict[str, float] = {}
         self._recorded: list[Recorded] = []
         # The names of all services that clients have tried to write.
         self._named: dict[str, None] = {}
@@ -102,6 +104,7 @@ class History:
             if isinstance(row, api.Service):
                 revision = row.revision if change.new is not None else 0
                 self._services.setdefault(row.id, []).append((change.store_version, revision))
+                self._written_at[row.id] = self._loop.now
 
     def _rolled_back(self, old: api.Service, new: api.Service) -> None:
         """Record an automatic rollback as a write for the linearizability check."""
@@ -109,13 +112,13 @@ class History:
         if row.who != "reconciler" or old.revision == new.revision:
             return
         before = writer_of(self._mirror.spec_of(old))
-        asked = Operation("reconciler", "rolls back", 0.0, 0)
+        asked = Operation("reconciler", "rolls back", self._written_at[old.id], 0)
         self._record_op(asked, Op.CAS, new.name, writer_of(row.spec), Result.OK, before)
 
     def _record_expiry(self, service: api.Service) -> None:
         """Record a service's automatic removal as a write for the linearizability check."""
         if self._mirror.spec_of(service).HasField("remove_after_ns"):
-            asked = Operation("reconciler", "removes", 0.0, 0)
+            asked = Operation("reconciler", "removes", self._written_at[service.id], 0)
             self._record_op(asked, Op.WRITE, service.name, None)
 
     def begin_operation(
