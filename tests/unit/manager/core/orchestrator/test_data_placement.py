@@ -364,7 +364,7 @@ def test_volumes_that_a_service_mounts_together_share_a_node(cluster) -> None:
     assert start(cluster, "app", with_volume(cluster, "two")) == home
 
 
-def mounting(cluster, *sources: str, replicas: int = 1, **task) -> api.ServiceSpec:
+def mounting(cluster, *sources: str, replicas: int | None = 1, **task) -> api.ServiceSpec:
     """Return a spec with these volumes. A name that ends with ":ro" is only read."""
     spec = cluster.spec(replicas, **task)
     for source in sources:
@@ -643,3 +643,250 @@ def test_unknown_fuse_file_system_ties_its_task(cluster) -> None:
     spec.task.container.mounts[0].volume_options["type"] = "fuse.mergerfs"
     lose(cluster, start(cluster, "db", spec))
     assert not cluster.running("db")
+
+
+def spread_of(cluster, name: str, spec: api.ServiceSpec) -> dict[str, int]:
+    cluster.create_service(name, spec)
+    cluster.obey()
+    return cluster.spread(name)
+
+
+def test_volume_that_is_declared_shared_ties_no_task(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    cluster.update_service("db", labelled(with_volume(cluster), SHARED_VOLUMES.label, "data"))
+    choose(cluster, ABANDON)
+    assert node_of(cluster, "db") == "a"
+    choose(cluster, UNDO)
+    lose(cluster, "a")
+    assert node_of(cluster, "db") == "b"
+    assert not records.active_on_node(cluster.store, "b")
+
+
+def test_volume_named_after_its_task_ties_no_task(cluster) -> None:
+    lose(cluster, start(cluster, "db", with_volume(cluster, "d-{{.Task.ID}}")))
+    assert node_of(cluster, "db") == "b"
+    assert not cluster.store.rows(api.VolumeRecord)
+
+
+def test_label_is_expanded_in_a_recorded_name(cluster) -> None:
+    start(cluster, "db", labelled(with_volume(cluster, "d-{{.Service.Labels.x}}"), "x", "gold"))
+    assert [row.name for row in cluster.store.rows(api.VolumeRecord)] == ["d-gold"]
+
+
+@pytest.mark.parametrize("source", ["other", "d-{{.Node.ID}}"])
+def test_volume_that_is_no_longer_mounted_ties_no_task(cluster, source: str) -> None:
+    start(cluster, "db", with_volume(cluster))
+    cluster.update_service("db", with_volume(cluster, source, placement=on("b")))
+    cluster.obey()
+    assert node_of(cluster, "db") == "b"
+
+
+def test_reader_leaves_an_abandoned_volume_with_its_writer(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    start(cluster, "reader", mounting(cluster, "data:ro"))
+    choose(cluster, ABANDON)
+    assert node_of(cluster, "reader") == node_of(cluster, "db") != "a"
+
+
+def test_replicas_ignore_the_folder_of_another_service(cluster) -> None:
+    cluster.unnamed_data = {"db": ["/srv/db"], "web": ["/srv/db"]}
+    start(cluster, "db", with_volume(cluster, "/srv/db"))
+    assert len(spread_of(cluster, "web", with_volume(cluster, "/srv/db", 3))) == 3
+    running = cluster.running("web")
+    choose(cluster, ABANDON, volume="/srv/db")
+    assert cluster.running("web") == running
+
+
+@pytest.mark.parametrize("source", ["data", "data:ro"])
+def test_global_service_doesnt_vouch_for_a_found_volume(cluster, source: str) -> None:
+    have(cluster, "a")
+    spread_of(cluster, "agent", mounting(cluster, source, replicas=None))
+    assert spread_of(cluster, "db", with_volume(cluster)) == {"": 1}
+    choose(cluster, ABANDON, "a")
+    assert node_of(cluster, "db") == "b"
+
+
+def test_abandoned_volume_of_a_global_service_bars_no_node(cluster) -> None:
+    start(cluster, "agent", with_volume(cluster, replicas=None, placement=on("a")))
+    choose(cluster, ABANDON)
+    assert start(cluster, "db", with_volume(cluster, placement=on("a"))) == "a"
+
+
+@pytest.mark.parametrize("has_global_writer", [True, False])
+def test_pinned_reader_adopts_the_volume_that_it_finds(cluster, has_global_writer: bool) -> None:
+    have(cluster, "c")
+    if has_global_writer:
+        spread_of(cluster, "agent", with_volume(cluster, replicas=None))
+    start(cluster, "reader", mounting(cluster, "data:ro", placement=on("c")))
+    remove(cluster, "reader")
+    assert start(cluster, "db", with_volume(cluster)) == "c"
+
+
+def test_volume_that_a_reader_has_created_ties_no_task(cluster) -> None:
+    start_on_busy_node(cluster, mounting(cluster, "data:ro"))
+    have(cluster, "a")
+    start(cluster, "second", mounting(cluster, "data:ro"))
+    for name in ("db", "second"):
+        cluster.scale(name, 0)
+    cluster.create_service("writer", with_volume(cluster))
+    assert cluster.spread("writer") == {"b": 1}
+
+
+def test_volume_on_an_excluded_node_is_no_question(cluster) -> None:
+    have(cluster, "a")
+    elsewhere = api.Placement(constraints=["node.hostname!=a"])
+    assert start(cluster, "db", with_volume(cluster, placement=elsewhere)) == "b"
+
+
+@pytest.mark.parametrize(
+    ("writers", "replicas", "placement", "spread"),
+    [
+        (3, 1, None, {"a": 1}),
+        (2, 1, None, {"": 1}),
+        (0, 1, on("b"), {"b": 1}),
+        (0, 2, None, {"": 2}),
+        (0, 3, None, {"a": 1, "b": 1, "c": 1}),
+    ],
+)
+def test_new_service_never_guesses_among_idle_copies(cluster, writers, replicas, placement, spread):
+    spread_of(cluster, "old", with_volume(cluster, replicas=3))
+    cluster.scale("old", writers)
+    spec = with_volume(cluster, replicas=replicas, placement=placement)
+    assert spread_of(cluster, "new", spec) == spread
+
+
+def test_replicas_that_share_a_volume_dont_split_over_copies(cluster) -> None:
+    spread_of(cluster, "old", with_volume(cluster, replicas=2))
+    remove(cluster, "old")
+    spec = labelled(with_volume(cluster, replicas=2), MULTI_WRITER.label)
+    assert spread_of(cluster, "new", spec) == {"": 2}
+
+
+@pytest.mark.parametrize("source", ["data", "data:ro"])
+@pytest.mark.parametrize(("per_node", "spread"), [(0, {"a": 2}), (1, {"a": 1, "b": 1})])
+def test_replicas_share_another_services_only_copy(cluster, source, per_node, spread) -> None:
+    start(cluster, "db", with_volume(cluster))
+    limit = api.Placement(max_replicas_per_node=per_node)
+    spec = mounting(cluster, source, replicas=2, placement=limit)
+    assert spread_of(cluster, "web", spec) == spread
+
+
+def test_replicas_wait_for_the_copy_on_a_removed_node(cluster) -> None:
+    cluster.remove_node(start(cluster, "db", with_volume(cluster)))
+    cluster.create_service("web", with_volume(cluster, replicas=2))
+    assert "volume data is on a, which was removed" in cluster.pending("web")
+
+
+def test_replicas_spread_next_to_a_global_writer(cluster) -> None:
+    start(cluster, "agent", with_volume(cluster, replicas=None, placement=on("a")))
+    assert spread_of(cluster, "web", with_volume(cluster, replicas=2)) == {"a": 1, "b": 1}
+
+
+def test_more_replicas_than_nodes_all_start(cluster) -> None:
+    assert spread_of(cluster, "web", with_volume(cluster, replicas=4)) == {"a": 2, "b": 1, "c": 1}
+
+
+@pytest.mark.parametrize(("per_node", "spread"), [(0, {"a": 2}), (1, {"a": 1, "b": 1})])
+def test_tasks_of_a_job_share_a_volume_if_they_fit(cluster, per_node, spread) -> None:
+    spec = with_volume(cluster, placement=api.Placement(max_replicas_per_node=per_node))
+    spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=2, total_completions=2))
+    assert spread_of(cluster, "job", spec) == spread
+
+
+def test_volumes_of_each_replica_dont_gather_at_their_group(cluster) -> None:
+    cluster.create_service("both", mounting(cluster, "one", "d-{{.Task.Slot}}", replicas=0))
+    start_on_busy_node(cluster, mounting(cluster, "one"))
+    spec = mounting(cluster, "d-{{.Task.Slot}}", replicas=2)
+    assert spread_of(cluster, "web", spec) == {"b": 1, "c": 1}
+
+
+@pytest.mark.parametrize("why", ["abandoned", "global writer", "global link", "former link"])
+def test_volume_of_the_group_attracts_no_new_volume(cluster, why: str) -> None:
+    link = mounting(cluster, "one", "two", replicas=None if why == "global link" else 0)
+    link.task.placement.CopyFrom(on("nowhere"))
+    cluster.create_service("link", link)
+    replicas = None if why == "global writer" else 1
+    start_on_busy_node(cluster, with_volume(cluster, "one", replicas, placement=on("a")))
+    if why == "abandoned":
+        choose(cluster, ABANDON, volume="one")
+    if why == "former link":
+        cluster.update_service("link", cluster.spec(0))
+    assert start(cluster, "app", with_volume(cluster, "two")) == "b"
+
+
+def test_new_volume_joins_data_at_the_end_of_a_chain(cluster) -> None:
+    start_on_busy_node(cluster, mounting(cluster, "v0"))
+    for number in range(8):
+        link = mounting(cluster, f"v{number}", f"v{number + 1}", replicas=0)
+        cluster.create_service(f"link{number}", link)
+    remove(cluster, "db")
+    assert start(cluster, "app", mounting(cluster, "v8")) == "a"
+
+
+@pytest.mark.parametrize(("case", "node"), [("kept", "a"), ("abandoned", "b"), ("unmounted", "b")])
+def test_new_volume_joins_only_data_that_a_companion_needs(cluster, case: str, node: str) -> None:
+    cluster.unnamed_data["db"] = [] if case == "unmounted" else [ANONYMOUS]
+    start_on_busy_node(cluster, with_volume(cluster))
+    cluster.update_service("db", named(mounting(cluster, "dumps", replicas=0)))
+    if case == "abandoned":
+        choose(cluster, ABANDON, volume=ANONYMOUS)
+    assert start(cluster, "dumper", mounting(cluster, "dumps")) == node
+
+
+def test_only_a_new_volume_avoids_the_default_target(cluster) -> None:
+    target = api.BackupTarget(id="t", name="disk", node_id="a", is_default=True)
+    cluster.propose(lambda draft: draft.create(target))
+    assert start(cluster, "db", with_volume(cluster)) == "b"
+    assert start(cluster, "web", with_volume(cluster, "/srv/site")) == "a"
+
+
+@pytest.mark.parametrize("case", ["writer", "reader", "multi-writer"])
+def test_task_waits_only_for_a_stopping_exclusive_writer(cluster, case: str) -> None:
+    cluster.create_service("old", mounting(cluster, "data:ro" if case == "reader" else "data"))
+    cluster.scale("old", 0)
+    spec = with_volume(cluster, placement=on("a"))
+    shares = "true" if case == "multi-writer" else "false"
+    cluster.create_service("new", labelled(spec, MULTI_WRITER.label, shares))
+    assert cluster.spread("new") == {"" if case == "writer" else "a": 1}
+
+
+@pytest.mark.parametrize("image", ["nginx", "newer"])
+def test_replica_waits_for_its_own_stopping_task(cluster, image: str) -> None:
+    start(cluster, "db", with_volume(cluster))
+    cluster.scale("db", 0)
+    cluster.update_service("db", with_volume(cluster, image=image))
+    (task,) = cluster.live("db")
+    assert not (task.node_id and task.desired_state == api.TASK_STATE_RUNNING)
+    cluster.obey()
+    assert node_of(cluster, "db") == "a"
+
+
+@pytest.mark.parametrize("order", [api.UPDATE_ORDER_START_FIRST, api.UPDATE_ORDER_STOP_FIRST])
+def test_update_prepares_its_task_next_to_the_writer(cluster, order) -> None:
+    start(cluster, "db", with_volume(cluster))
+    spec = with_volume(cluster, image="newer")
+    spec.update.order = order
+    cluster.update_service("db", spec)
+    assert [task.node_id for task in cluster.tasks("db")] == ["a", "a"]
+
+
+def test_nodes_with_one_hostname_are_named_by_their_ids(cluster) -> None:
+    lose(cluster, start(cluster, "db", with_volume(cluster)))
+    for node, name in (("a", "pi"), ("b", "a")):
+        cluster.change_node(node, lambda row: setattr(row.description, "hostname", "pi"))
+        stop_and_start(cluster, "db")
+        assert f"volume data is on {name}, which is down" in cluster.pending("db")
+
+
+def test_removed_node_keeps_its_hostname(cluster) -> None:
+    cluster.change_node("a", lambda row: setattr(row.description, "hostname", "pi"))
+    cluster.remove_node(start(cluster, "db", with_volume(cluster)))
+    assert "volume data is on pi, which was removed" in cluster.pending("db")
+
+
+def test_node_label_chooses_among_copies(cluster) -> None:
+    spread_of(cluster, "old", with_volume(cluster, replicas=3))
+    remove(cluster, "old")
+    cluster.change_node("b", lambda row: row.spec.annotations.labels.update(db="yes"))
+    placement = api.Placement(constraints=["node.labels.db==yes"])
+    assert start(cluster, "db", with_volume(cluster, placement=placement)) == "b"
