@@ -157,7 +157,7 @@ def _record_use(draft: Draft, task: api.Task, old: api.VolumeRecord, *, is_named
             record.created, record.target = True, old.target or _target_of(task, old)
             if not is_named and draft.service(task.service_id) is not None:
                 record.stack = stack_of(draft.current_spec(task.service_id).annotations.labels)
-                records.add_writer(record, task, is_certain=True)
+                records.add_writer(draft, record, task, is_certain=True)
         elif not is_terminal(task):
             _record_path(draft, task, record)
     if record != old:
@@ -171,7 +171,7 @@ def _record_path(view: View, task: api.Task, record: api.VolumeRecord) -> None:
     if spec is not None and (is_folder(record.name) or not writer.target):
         for mount in spec.task.container.mounts:
             if posixpath.normpath(mount.source) == record.name and not mount.read_only:
-                records.add_writer(record, task, is_certain=True).target = mount.target
+                records.add_writer(view, record, task, is_certain=True).target = mount.target
 
 
 def _record_unused(draft: Draft, task: api.Task, node: api.Node) -> None:
@@ -237,7 +237,7 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
         or not _is_only_replica(draft, task)
     ):
         return
-    records.add_writer(record, task, is_certain=True)
+    records.add_writer(draft, record, task, is_certain=True)
     record.abandoned = _is_superseded(draft, task)
     (draft.create if old is None else draft.replace)(record)
 

@@ -5,6 +5,7 @@ There is one `VolumeRecord` for each volume or bind-mounted folder on each node.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarm import api
@@ -238,7 +239,7 @@ def _record_mount(
     record.adopted |= bool(record.service_id)
     anonymous.cancel_expiry(record)
     if written_at is not None:
-        add_writer(record, task, is_certain=False).target = written_at
+        add_writer(draft, record, task, is_certain=False).target = written_at
     # Write even an unchanged record, so that a concurrent `abandon` or `rm` conflicts with it.
     (draft.create if old is None else draft.replace)(record)
 
@@ -260,7 +261,9 @@ def as_empty(record: api.VolumeRecord) -> api.VolumeRecord:
     return empty
 
 
-def add_writer(record: api.VolumeRecord, task: api.Task, *, is_certain: bool) -> api.VolumeWriter:
+def add_writer(
+    view: View, record: api.VolumeRecord, task: api.Task, *, is_certain: bool
+) -> api.VolumeWriter:
     """Make the task's replica the newest writer. `is_certain` is True if the task has started."""
     replica = (task.service_name, task.slot)
     others = [copy_with(w) for w in record.writers if (w.service_name, w.slot) != replica]
@@ -268,11 +271,23 @@ def add_writer(record: api.VolumeRecord, task: api.Task, *, is_certain: bool) ->
     # A user's consent to leave the data outlasts restarts, but not a change of the spec.
     consent = revision_id(task.service_id, task.revision)
     may_leave = any(writer.may_leave_after == consent for writer in record.writers)
+    if len(others) >= VOLUME_WRITERS_MAX:
+        others.remove(_choose_spare_writer(view, others))
     del record.writers[:]
-    record.writers.extend(others[1 - VOLUME_WRITERS_MAX :])
+    record.writers.extend(others)
     return record.writers.add(
         service_name=task.service_name,
         slot=task.slot,
         only_task_id=task.id if is_only else "",
         may_leave_after=consent if may_leave else "",
     )
+
+
+def _choose_spare_writer(view: View, writers: Sequence[api.VolumeWriter]) -> api.VolumeWriter:
+    """Return a writer of a removed service, or else the oldest of the service that has the most.
+
+    A service must stay among the writers, or the volume would no longer be backed up with it.
+    """
+    counts = Counter(writer.service_name for writer in writers)
+    name = min(counts, key=lambda one: (view.service_by_name(one) is not None, -counts[one]))
+    return next(writer for writer in writers if writer.service_name == name)

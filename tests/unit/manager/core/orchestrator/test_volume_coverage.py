@@ -252,3 +252,18 @@ def test_group_leaves_out_abandoned_and_future_data(cluster) -> None:
     for name in ("wal", FOLDER):
         choose(cluster, ABANDON, volume=name)
     assert group_of(cluster.store, ["data"], "a").volumes == [ANONYMOUS, "data"]
+
+
+@pytest.mark.parametrize("visitors", ["containers", "job"])
+def test_many_later_writers_dont_end_a_services_backups(cluster, monkeypatch, visitors) -> None:
+    monkeypatch.setattr(records, "VOLUME_WRITERS_MAX", 3)
+    add_target(cluster)
+    start(cluster, "db", named(with_volume(cluster)))
+    spec = with_volume(cluster)
+    if visitors == "job":
+        spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=4, total_completions=4))
+    for number in range(1 if visitors == "job" else 4):
+        spread_of(cluster, f"visitor{number}", spec)
+        remove(cluster, f"visitor{number}")
+    assert (list_data(cluster), judge(cluster).planned_target) == (["data@a"], "offsite")
+    assert len(records.get_record(cluster.store, "data", "a").writers) == 3
