@@ -33,10 +33,6 @@ class Recorder(Controller):
         # These services may now have a single replica, whose folders aren't recorded yet.
         self._changed_service_ids: dict[str, None] = {}
 
-    def next_wakeup(self, ctx: PassContext) -> float | None:
-        has_work = self._task_by_id or self._joined_node_ids or self._changed_service_ids
-        return ctx.now if has_work else None
-
     def load_row(self, row: StoreObject, _view: View, _now: float) -> None:
         if isinstance(row, api.Task):
             self._queue_task(row)
