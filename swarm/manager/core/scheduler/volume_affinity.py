@@ -111,7 +111,7 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
     affinity = search.affinity
     name = target_name_of(view, search.spec) if demand.volumes else labelled_target(search.spec)
     target = view.get_by_name(api.BackupTarget, name)
-    if target is not None and not affinity.preferred_node_ids and len(nodes) > 1:
+    if target is not None and len(nodes) > 1:
         affinity.avoided_node_id = target.node_id
     has_preference = any(
         (
