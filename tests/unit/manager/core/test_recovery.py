@@ -102,8 +102,9 @@ def test_whole_log_is_applied_regardless_of_commit_index() -> None:
     elsewhere.apply(6, 2, api.LogPayload.FromString(entries[4].data))
 
     store = begun()
-    apply_all(store, GROUP, entries)
+    applied = apply_all(store, GROUP, entries)
 
+    assert [entry.index for entry in applied] == [2, 3, 4, 5, 6]
     assert store.service("s").name == "shop"  # type: ignore[union-attr]
     assert [store.digest(t) for t in TABLES] == [elsewhere.digest(t) for t in TABLES]
     assert store.store_version == elsewhere.store_version
@@ -189,6 +190,11 @@ def test_target_gets_the_place_and_keys_of_the_restore(
     assert (target.location, target.node_id) == expected
     assert target.secrets.password == "kept"
     assert dict(target.secrets.environment) == {"AWS_ACCESS_KEY_ID": "new"}
+
+
+def test_backup_is_restored_from_a_target_that_it_lacks() -> None:
+    restore = Restore("backup", api.BackupTarget(name="mirror", location="s3:other/bucket"))
+    assert not read_back(made_anew(begun(), restore=restore)).rows(api.BackupTarget)
 
 
 def backups(text: str) -> list[api.VolumeBackup]:

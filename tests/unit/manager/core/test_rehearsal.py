@@ -7,8 +7,10 @@ from swarm.manager.core import recovery
 from swarm.manager.core.data_paths import describe_peer
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import Store, is_down
+from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import service
 from swarm.manager.core.validate.roots import NewRoot
+from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
 from tests.support.small_cluster import SmallCluster
 
@@ -35,7 +37,7 @@ def job(schedule: str = "") -> api.ServiceSpec:
     return spec
 
 
-def rehearse(cluster: SmallCluster) -> None:
+def restore(cluster: SmallCluster) -> None:
     beginning = recovery.new_cluster(
         cluster.store,
         index=cluster.index,
@@ -46,6 +48,10 @@ def rehearse(cluster: SmallCluster) -> None:
         restore=recovery.Restore("backup", rehearsal_root=ROOT),
     )
     cluster.store, cluster.index = Store.from_image(beginning.image), beginning.index
+
+
+def rehearse(cluster: SmallCluster) -> None:
+    restore(cluster)
     cluster.silent.add("a")
     cluster.fail_over()
     cluster.revive("spare")
@@ -105,10 +111,17 @@ def test_writer_of_a_shared_volume_does_not_run(cluster: SmallCluster) -> None:
             volume_options={"type": kind, "device": ":/export"},
         )
         create(cluster, name, spec)
+    for name, driver in (("on-disk", "local"), ("plugin", "rexray")):
+        spec = SmallCluster.spec()
+        mounts = spec.task.container.mounts
+        mounts.add(type=api.MOUNT_TYPE_VOLUME, source=name, target="/data", volume_driver=driver)
+        create(cluster, name, spec)
 
     rehearse(cluster)
 
     assert started(cluster) == ["cache", "reader"]
+    skipped = {row.name for row in cluster.store.services() if row.run_skipped}
+    assert skipped == {"writer", "plugin"}
 
 
 def test_living_nodes_and_channels_are_out_of_reach(cluster: SmallCluster) -> None:
@@ -118,14 +131,20 @@ def test_living_nodes_and_channels_are_out_of_reach(cluster: SmallCluster) -> No
 
     cluster.change_node("a", add_addresses)
     cluster.propose(lambda draft: draft.create(api.Channel(id="c", name="phone")))
+    cluster.propose(lambda draft: draft.create(api.User(id="ann", tokens=[api.Token(id="t")])))
+    rotating = copy_with(cluster.store.cluster())
+    rotating.former_roots.add()
+    cluster.apply([api.Transaction(changes=[replacement_of(rotating)])])
 
-    rehearse(cluster)
+    restore(cluster)
 
     store, living = cluster.store, cluster.store.node("a")
     assert is_down(living)
     assert not serves_images(living)
+    assert "10.0.0.1" not in str(living)
     assert describe_peer(living, store) is None
     assert not store.rows(api.Channel)
+    assert not store.get(api.User, "ann").tokens
     assert store.is_rehearsal
     assert store.cluster().root_certificate_pem == ROOT.certificate_pem
     assert not store.cluster().former_roots

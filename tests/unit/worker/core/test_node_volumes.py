@@ -101,3 +101,15 @@ def test_slow_volume_scans_run_less_often(world):
     assert len(world.of(effects.ListVolumes)) == looks
     world.pass_time(2)
     assert len(world.of(effects.ListVolumes)) == looks + 1
+
+
+def test_volume_removed_during_a_scan_causes_one_more_scan(world):
+    world.held = {effects.ListVolumes}
+    world.pass_time(SCAN_S + 1)
+    world.give(events.VolumesRemoved())
+    world.pass_time(1)
+    assert len(world.of(effects.ListVolumes)) == 1
+    world.release(effects.ListVolumes)
+    assert len(world.of(effects.ListVolumes)) == 2
+    world.pass_time(SCAN_S)
+    assert len(world.of(effects.ListVolumes)) == 3

@@ -4,9 +4,11 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.transfers.expiry import discard_steps
 from swarm.manager.core.validate import service, volumes
 from swarm.manager.core.validate.volume_choices import full_name
-from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.manager.core.volumes.anonymous import alias_of, owned_by
+from swarm.model.features import KEPT_VOLUMES
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
@@ -209,3 +211,87 @@ def test_volume_is_in_use_until_its_creator_has_stopped() -> None:
     cluster.create_service("g_db", db("data:/d"))
     with pytest.raises(InvalidRequest, match=task.id):
         volumes.check_free(cluster.store, [api.VolumePlace(name=name, node_id=node_id)])
+
+
+@pytest.mark.parametrize("why", ["job", "other mode", "run --rm", "expired", "abandoned", "0.2.0"])
+def test_namesake_doesnt_inherit(why: str) -> None:
+    cluster = with_row(copy_with(container(), remove_after_ns=0) if why == "run --rm" else db())
+    task, ((_, name),) = cluster.task(), cluster.disks
+    cluster.scale(task.service_id, 0 if why != "run --rm" else 1)
+    cluster.obey()
+    cluster.say_goodbye(task.node_id)  # The node can't delete the volume yet.
+    cluster.down()
+    spec = db("logs:/logs", replicas=None if why == "other mode" else 1)
+    if why == "job":
+        spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    if why == "expired":
+        cluster.skip_days(8)
+    if why == "abandoned":
+        cluster.choose(name)
+    if why == "0.2.0":
+        engine = api.EngineDescription(engine_version="0.2.0")
+        cluster.change_node("b", lambda row: row.description.engine.CopyFrom(engine))
+        older = copy_with(cluster.store.cluster(), feature_level=KEPT_VOLUMES.level - 1)
+        cluster.propose(lambda draft: draft.replace(older))
+    cluster.deploy(spec)
+    heir = cluster.store.service_by_name("g_db")
+    assert name not in [row.name for row in owned_by(cluster.store, heir)]
+    assert [volume.name for volume in cluster.task().volumes] == ["logs"]
+
+
+def test_heir_gets_the_copy_that_replaced_an_abandoned_one() -> None:
+    cluster = with_row(db())
+    cluster.choose("g_db:/d")
+    cluster.rows().append("newer")
+    cluster.down()
+    cluster.deploy(db())
+    cluster.skip_days(30)
+    assert cluster.rows() == ["newer"]
+    assert list(cluster.disks.values()) == [["row"], ["newer"]]
+
+
+def test_heir_gets_all_volumes_of_0_2_0() -> None:
+    cluster = with_row(db("/wal"), reports_targets=False)
+    cluster.reports_targets, before = False, set(cluster.disks)
+    cluster.disks = {place: ["row"] for place in before}
+    cluster.down()
+    cluster.deploy(db("/wal"))
+    assert set(cluster.disks) == before
+
+
+def test_covered_volume_no_longer_ties_its_replica() -> None:
+    cluster, spec = with_row(db()), db("data:/d")
+    cluster.choose("g_db:/d", service="g_db")
+    spec.task.placement.constraints.append("node.hostname==b")
+    cluster.deploy(spec)
+    assert (cluster.task().node_id, cluster.rows()) == ("b", [])
+
+
+def test_heir_may_create_a_volume_that_was_just_deleted() -> None:
+    cluster = with_row(db())
+    key, ((node_id, name),) = cluster.task().service_id, cluster.disks
+    cluster.scale(key, 0)
+    cluster.obey()
+    cluster.remove_service(key)
+    assert list(discard_steps(cluster.store, node_id)), "the node deletes the volume if it is empty"
+    cluster.create_service("new", db(), name="g_db")
+    (volume,) = cluster.live("new")[0].volumes
+    assert (volume.name, volume.must_exist) == (name, False)
+    assert not list(discard_steps(cluster.store, node_id))
+
+
+def test_heirs_empty_copy_keeps_the_owner_and_the_path() -> None:
+    cluster = with_row(db())
+    cluster.down()
+    cluster.deploy(db())
+    cluster.choose("g_db:/d")
+    first, second = cluster.store.rows(api.VolumeRecord)
+    assert (second.service_id, second.target) == (first.service_id, "/d")
+
+
+def test_volume_of_0_2_0_learns_its_stack_from_its_task() -> None:
+    cluster = with_row(db())
+    cluster.change_records(lambda record: record.ClearField("stack"))
+    cluster.fail_over()
+    cluster.run()
+    assert [row.stack for row in cluster.store.rows(api.VolumeRecord)] == ["g"]

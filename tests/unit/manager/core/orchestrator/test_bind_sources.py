@@ -126,3 +126,14 @@ def test_folder_that_ties_its_replica_gets_no_warning(cluster: PathCluster) -> N
     cluster.start_on_a(spec)
     assert not cluster.warn_of(spec)
     assert cluster.warn_of(spec, reader)
+
+
+def test_new_path_replaces_only_paths_that_are_gone(cluster: PathCluster) -> None:
+    cluster.paths_by_node = {"a": ["/srv/site", "/srv/old"], "b": ["/srv/site", "/srv/new"]}
+    cluster.start_on_a(web("/srv/site", "/srv/old"))
+    cluster.update_service("web", web("/srv/site", "/srv/new", replicas=2))
+    cluster.obey()
+    assert cluster.store.service("web").node_id_by_path == {"/srv/site": "a", "/srv/new": "b"}
+    cluster.remove_service("web")
+    cluster.obey()
+    assert not cluster.failures

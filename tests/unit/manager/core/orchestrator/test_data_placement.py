@@ -10,6 +10,7 @@ from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import node as nodes
 from swarm.manager.core.validate import volume_choices, volume_writers, volumes
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
@@ -654,8 +655,9 @@ def spread_of(cluster, name: str, spec: api.ServiceSpec) -> dict[str, int]:
 def test_volume_that_is_declared_shared_ties_no_task(cluster) -> None:
     start(cluster, "db", with_volume(cluster))
     cluster.update_service("db", labelled(with_volume(cluster), SHARED_VOLUMES.label, "data"))
+    running = cluster.running("db")
     choose(cluster, ABANDON)
-    assert node_of(cluster, "db") == "a"
+    assert cluster.running("db") == running
     choose(cluster, UNDO)
     lose(cluster, "a")
     assert node_of(cluster, "db") == "b"
@@ -704,6 +706,9 @@ def test_global_service_doesnt_vouch_for_a_found_volume(cluster, source: str) ->
     assert spread_of(cluster, "db", with_volume(cluster)) == {"": 1}
     choose(cluster, ABANDON, "a")
     assert node_of(cluster, "db") == "b"
+    remove(cluster, "db")
+    choose(cluster, ABANDON, "b")
+    assert spread_of(cluster, "pinned", with_volume(cluster, placement=on("a"))) == {"": 1}
 
 
 def test_abandoned_volume_of_a_global_service_bars_no_node(cluster) -> None:
@@ -773,7 +778,8 @@ def test_replicas_share_another_services_only_copy(cluster, source, per_node, sp
 
 def test_replicas_wait_for_the_copy_on_a_removed_node(cluster) -> None:
     cluster.remove_node(start(cluster, "db", with_volume(cluster)))
-    cluster.create_service("web", with_volume(cluster, replicas=2))
+    limit = api.Placement(max_replicas_per_node=1)
+    cluster.create_service("web", with_volume(cluster, replicas=2, placement=limit))
     assert "volume data is on a, which was removed" in cluster.pending("web")
 
 
@@ -837,7 +843,9 @@ def test_only_a_new_volume_avoids_the_default_target(cluster) -> None:
     target = api.BackupTarget(id="t", name="disk", node_id="a", is_default=True)
     cluster.propose(lambda draft: draft.create(target))
     assert start(cluster, "db", with_volume(cluster)) == "b"
-    assert start(cluster, "web", with_volume(cluster, "/srv/site")) == "a"
+    cluster.unnamed_data["other"] = ["/srv/site"]
+    start(cluster, "other", with_volume(cluster, "/srv/site", placement=on("c")))
+    assert "a" in spread_of(cluster, "web", with_volume(cluster, "/srv/site", replicas=2))
 
 
 @pytest.mark.parametrize("case", ["writer", "reader", "multi-writer"])
@@ -890,3 +898,70 @@ def test_node_label_chooses_among_copies(cluster) -> None:
     cluster.change_node("b", lambda row: row.spec.annotations.labels.update(db="yes"))
     placement = api.Placement(constraints=["node.labels.db==yes"])
     assert start(cluster, "db", with_volume(cluster, placement=placement)) == "b"
+
+
+@pytest.mark.parametrize(
+    ("successor", "event", "waits"),
+    [
+        ({"desired_state": api.TASK_STATE_READY}, "stop", False),
+        ({}, "", True),
+        ({"revision": 2}, "", False),
+        ({"revision": 2}, "stop", True),
+        ({"revision": 2}, "replace", True),
+        ({"service_id": "other"}, "", False),
+        ({"service_id": "other"}, "remove", True),
+    ],
+)
+def test_scheduler_holds_back_a_task_that_comes_too_early(cluster, successor, event, waits) -> None:
+    """The orchestrator orders a replica's tasks. The scheduler must not rely on that."""
+    start(cluster, "db", with_volume(cluster))
+    (writer,) = cluster.running("db")
+    assert not find_stopping_writer(cluster.store, writer, "a", ["data"])
+    task = copy_with(writer, id="next", replaces=writer.id * (event == "replace"), **successor)
+    if event == "stop":
+        cluster.scale("db", 0)
+    if event == "remove":
+        cluster.slow = True
+        cluster.remove_service("db")
+    assert bool(find_stopping_writer(cluster.store, task, "a", ["data"])) == waits
+
+
+def test_writer_starts_where_a_pinned_global_service_reads(cluster) -> None:
+    start(cluster, "shipper", mounting(cluster, "data:ro", replicas=None, placement=on("c")))
+    assert start(cluster, "db", with_volume(cluster)) == "c"
+
+
+def test_single_replicas_templated_volume_joins_its_group(cluster) -> None:
+    cluster.create_service("both", mounting(cluster, "one", "d-{{.Task.Slot}}", replicas=0))
+    home = start_on_busy_node(cluster, mounting(cluster, "one"))
+    assert start(cluster, "app", mounting(cluster, "d-{{.Task.Slot}}")) == home
+
+
+def test_groups_data_outranks_the_needs_of_a_companion(cluster) -> None:
+    home = start_on_busy_node(cluster, mounting(cluster, "one"))
+    cluster.create_service("both", mounting(cluster, "one", "two", replicas=0, placement=on("c")))
+    assert start(cluster, "app", mounting(cluster, "two")) == home
+
+
+def test_only_an_added_replica_may_join_a_sibling(cluster) -> None:
+    spread_of(cluster, "web", with_volume(cluster, replicas=3))
+    choose(cluster, ABANDON, "a")
+    cluster.scale("web", 4)
+    assert cluster.spread("web") == {"": 1, "b": 2, "c": 1}
+
+
+def test_replicas_with_a_limit_per_node_get_their_own_copies(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    spec = with_volume(cluster, replicas=2, placement=api.Placement(max_replicas_per_node=2))
+    assert spread_of(cluster, "web", spec) == {"a": 1, "b": 1}
+
+
+def test_scaling_down_keeps_the_first_anonymous_volume(cluster) -> None:
+    cluster.unnamed_data["db"] = [ANONYMOUS]
+    start(cluster, "db", cluster.spec())
+    cluster.unnamed_data["db"] = []
+    cluster.scale("db", 2)
+    cluster.obey()
+    cluster.say_goodbye("a")
+    cluster.scale("db", 1)
+    assert [task.slot for task in cluster.live("db")] == [1]

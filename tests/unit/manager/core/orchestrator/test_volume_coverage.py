@@ -149,6 +149,9 @@ def test_data_that_a_service_has_given_up_needs_no_backup(cluster, name: str, wh
 def test_volume_needs_a_backup_once_its_node_has_created_it(cluster) -> None:
     cluster.create_service("db", with_volume(cluster))
     assert list_data(cluster) == []
+    cluster.create_service("lost", with_volume(cluster, "other"))
+    cluster.remove_node("b")
+    assert list_data(cluster, "lost") == []
     have(cluster, "a")
     assert list_data(cluster) == ["data@a"]
     cluster.silent.add("a")
@@ -267,3 +270,20 @@ def test_many_later_writers_dont_end_a_services_backups(cluster, monkeypatch, vi
         remove(cluster, f"visitor{number}")
     assert (list_data(cluster), judge(cluster).planned_target) == (["data@a"], "offsite")
     assert len(records.get_record(cluster.store, "data", "a").writers) == 3
+
+
+def test_folder_without_a_label_and_nfs_are_not_copied(cluster) -> None:
+    add_target(cluster)
+    cluster.unnamed_data["db"] = [FOLDER]
+    spec = db("data:/d", f"{FOLDER}:/f", name="db")
+    start(cluster, "db", spec)
+    assert not judge(cluster, name=FOLDER).planned_target
+    spec.task.container.mounts[0].volume_options["type"] = "nfs"
+    cluster.update_service("db", spec)
+    assert list_data(cluster) == [f"{FOLDER}@a"]
+
+
+def test_global_reader_of_a_found_volume_is_in_no_group(cluster) -> None:
+    have(cluster, "a")
+    spread_of(cluster, "shipper", mounting(cluster, "data:ro", replicas=None))
+    assert group_of(cluster.store, ["data"], "a").service_names == []

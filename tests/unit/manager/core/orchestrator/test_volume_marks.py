@@ -7,9 +7,13 @@ from swarm.manager.core import recovery
 from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers import copies
+from swarm.manager.core.validate import node as nodes
 from swarm.manager.core.validate.volumes import with_records
 from swarm.manager.core.volumes import marks, records
+from swarm.manager.core.volumes.coverage import is_current
+from swarm.model.limits import VOLUME_DISPUTES_MAX
 from swarm.model.messages import copy_with
+from swarm.model.stacks import RUN_LABEL
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ABANDON,
     ANONYMOUS,
@@ -18,7 +22,9 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
     choose,
     crash,
     have,
+    mounting,
     node_of,
+    spread_of,
     start,
     with_volume,
 )
@@ -171,3 +177,118 @@ def test_copy_of_a_later_replica_is_no_rival(cluster):
     restore(cluster, backup)
     connect(cluster, disks)
     assert not problems(cluster)
+
+
+def list_disputes(cluster) -> dict[str, list[str]]:
+    rows = cluster.store.rows(api.VolumeRecord)
+    return {row.node_id: list(row.disputed_by) for row in rows if row.disputed_by}
+
+
+def return_to(cluster, backup) -> None:
+    """Restore the backup, and connect the nodes with the marks that they have now."""
+    disks = read_disks(cluster)
+    restore(cluster, backup)
+    connect(cluster, disks)
+
+
+@pytest.mark.parametrize("is_taken_back", [True, False])
+def test_abandoned_copy_is_a_rival_only_if_it_was_chosen(cluster, is_taken_back):
+    start(cluster, "db", with_volume(cluster))
+    before, backup = abandon(cluster, "data"), back_up(cluster)
+    choose(cluster, CHOOSE, "a" if is_taken_back else "b")
+    disks = before | {"a": read_disks(cluster)["a"]}
+    restore(cluster, backup)
+    connect(cluster, disks)
+    assert list_disputes(cluster) == ({"b": ["a"]} if is_taken_back else {})
+
+
+def test_recovering_manager_disputes_an_adopted_volume(cluster):
+    have(cluster, "ac")
+    spread_of(cluster, "agent", with_volume(cluster, replicas=None))
+    choose(cluster, CHOOSE, "a")
+    assert not read_disks(cluster)["c"].marks
+    backup = back_up(cluster)
+    choose(cluster, CHOOSE, "c")
+    start(cluster, "db", with_volume(cluster))
+    return_to(cluster, backup)
+    assert list_disputes(cluster) == {"a": ["a", "c"]}
+
+
+def test_global_writer_doesnt_make_replicas_rivals(cluster):
+    spread_of(cluster, "agent", with_volume(cluster, replicas=None))
+    spread_of(cluster, "db", with_volume(cluster, replicas=2))
+    backup = back_up(cluster)
+    cluster.scale("db", 3)
+    return_to(cluster, backup)
+    assert not list_disputes(cluster)
+
+
+def test_copy_that_the_backup_knows_is_not_disputed(cluster):
+    start(cluster, "db", with_volume(cluster))
+    record = records.get_record(cluster.store, "data", "a")
+    cluster.propose(lambda draft: draft.replace(copy_with(record, lineage=record.id)))
+    backup = back_up(cluster)
+    crash(cluster, "db")
+    return_to(cluster, backup)
+    assert not list_disputes(cluster)
+
+
+def test_dispute_outlasts_further_recoveries(cluster):
+    start(cluster, "db", with_volume(cluster))
+    first, disks = back_up(cluster), abandon(cluster, "data")
+    restore(cluster, first)
+    restore(cluster, back_up(cluster))  # No node has connected in between.
+    connect(cluster, disks)
+    for backup in (back_up(cluster), first):
+        have(cluster, "c", "unrelated")
+        return_to(cluster, backup)
+        assert list_disputes(cluster) == {"a": ["a", "b"]}
+
+
+def test_dispute_ends_when_the_node_is_removed_with_its_data(cluster):
+    start(cluster, "db", with_volume(cluster))
+    backup = back_up(cluster)
+    abandon(cluster, "data")
+    return_to(cluster, backup)
+    cluster.scale("db", 0)
+    cluster.request(nodes.remove(cluster.store, "a", True, "user", abandon_volumes=True))
+    disks = read_disks(cluster)
+    assert (disks["a"], disks["b"].marks) == (None, [])
+
+
+def test_record_names_a_limited_number_of_rivals(cluster):
+    start(cluster, "db", with_volume(cluster))
+    liars = "defghijklmnopqrstuvwxyz"[: VOLUME_DISPUTES_MAX + 1]
+    for name in liars:
+        cluster.add_node(name)
+    disk = read_disks(cluster)["a"]
+    disk.position.store_version += 1
+    restore(cluster, back_up(cluster))
+    connect(cluster, dict.fromkeys(liars, disk), liars)
+    assert list_disputes(cluster) == {"a": list(liars[:-1])}
+
+
+def test_node_with_too_many_volumes_marks_the_abandoned(cluster, monkeypatch):
+    monkeypatch.setattr(marks, "VOLUME_MARKS_MAX", 2)
+    start(cluster, "db", mounting(cluster, "v1", "v2", "v3"))
+    choose(cluster, ABANDON, volume="v3")
+    assert [mark.name for mark in read_disks(cluster)["a"].marks] == ["v3", "v1"]
+
+
+def test_recovery_stops_only_unstarted_replicas_on_data(cluster):
+    job, container = with_volume(cluster), with_volume(cluster)
+    job.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    container.annotations.labels[RUN_LABEL] = ""
+    reader = mounting(cluster, "data:ro")
+    specs = {"job": job, "run": container, "web": cluster.spec(), "reader": reader}
+    for name, spec in (specs | {"starting": reader}).items():
+        cluster.create_service(name, spec)
+    cluster.report(cluster.live("starting")[0], api.TASK_STATE_STARTING)
+    restore(cluster, back_up(cluster))
+    assert [task.service_name for task in cluster.store.tasks() if task.evicted] == ["reader"]
+
+
+def test_restored_cluster_continues_only_its_own_backups(cluster):
+    restore(cluster, back_up(cluster))
+    assert not is_current(cluster.store, api.BackupStatus())
+    assert is_current(cluster.store, api.BackupStatus(incarnation=cluster.store.incarnation))

@@ -1,0 +1,85 @@
+"""An agent starts no task on data that is in use, even if the managers tell it to."""
+
+import pytest
+
+from swarm import api
+from swarm.model.settings import MULTI_WRITER
+from swarm.worker.core import effects, events
+
+INSTALL = api.VolumeStep(id="i", transfer_id="t", volumes=["old"], install=api.InstallStep())
+
+
+@pytest.fixture
+def world(world):
+    """Return a world in which the task "old" writes to the volume "old"."""
+    world.declares_volume = True
+    world.assign("old")
+    world.pass_time(1)
+    return world
+
+
+def assign(world, task_id: str, volume: str = "old", *, shares: bool = False) -> None:
+    spec = api.ServiceSpec()
+    spec.annotations.labels[MULTI_WRITER.label] = str(shares).lower()
+    session, world.manager.session = world.manager.session, None
+    task = world.assign(task_id, spec)  # Without a session, nothing is sent yet.
+    task.volumes.add(name=volume, writable=True)
+    world.manager.session = session
+    world.send_change([task])
+    world.pass_time(1)
+
+
+def list_started(world) -> list[str]:
+    return [task_id for task_id, container in world.containers.items() if container.starts]
+
+
+def test_task_waits_for_a_writer_that_the_managers_forgot(world):
+    assign(world, "companion")
+    world.held = {effects.Stop}
+    world.withdraw("old")
+    assign(world, "new")
+    assign(world, "cancelled")
+    assign(world, "sharing", shares=True)
+    assign(world, "unrelated", "other")
+    assert list_started(world) == ["old", "companion", "sharing", "unrelated"]
+    world.want("cancelled", api.TASK_STATE_SHUTDOWN)
+    world.release(effects.Stop)
+    assert list_started(world) == ["companion", "new", "sharing", "unrelated"]
+
+
+def test_cancelled_tasks_leave_room_for_other_starts(world):
+    world.held = {effects.Stop}
+    world.withdraw("old")
+    for number in range(world.config.parallel_starts):
+        assign(world, f"t{number}")
+        world.want(f"t{number}", api.TASK_STATE_SHUTDOWN)
+    world.release(effects.Stop)
+    assign(world, "new")
+    assert list_started(world) == ["new"]
+
+
+def test_running_task_is_adopted_while_a_writer_stops(world):
+    assign(world, "companion")
+    world.held = {effects.Stop}
+    world.want("old", api.TASK_STATE_SHUTDOWN)
+    world.pass_time(1)
+    world.crash()
+    world.start()
+    world.pass_time(1)
+    assert world.core.tasks["companion"].running
+
+
+@pytest.mark.parametrize("shares", [True, False])
+def test_task_waits_while_its_volume_is_replaced(world, shares: bool):
+    world.withdraw("old")
+    steps = api.VolumeSteps(steps=[INSTALL], transfer_ids=["t"])
+    version = world.manager.revision = world.manager.revision + 1
+    world.receive(
+        assignments=api.Assignments(incarnation=1, store_version=version, volume_steps=steps)
+    )
+    world.pass_time(1)
+    assign(world, "new", shares=shares)
+    assert list_started(world) == []
+    world.give(events.StepEnded(api.StepResult(step_id="i")))
+    world.settle()
+    assert list_started(world) == ["new"]
