@@ -194,7 +194,7 @@ def has_data_to_copy(view: View, record: api.VolumeRecord) -> bool:
 def _used_by(view: View, replica: Replica, node: api.Node) -> set[str]:
     """Return the replica's volumes. While an update waits, its tasks may mount further ones."""
     service_id = replica.service.id
-    tasks = view.tasks_of_slot(service_id, replica.slot, "" if replica.slot else node.id)
+    tasks = view.tasks_of_slot(service_id, replica.slot, node.id)
     here = (task for task in tasks if task.node_id == node.id and not is_terminal(task))
     names = {*mounted_by(view, replica, node), *chain.from_iterable(map(data_of, here))}
     return names.difference(records.shared_sources(view, service_id))
