@@ -4,9 +4,11 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import Draft
 from swarm.manager.core.transfers.expiry import discard_steps
 from swarm.manager.core.validate import service, volumes
 from swarm.manager.core.validate.volume_choices import full_name
+from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, owned_by
 from swarm.model.features import KEPT_VOLUMES
 from swarm.model.limits import IMAGE_VOLUMES_MAX
@@ -295,3 +297,17 @@ def test_volume_of_0_2_0_learns_its_stack_from_its_task() -> None:
     cluster.fail_over()
     cluster.run()
     assert [row.stack for row in cluster.store.rows(api.VolumeRecord)] == ["g"]
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_assignment_by_itself_ends_the_expiry_of_a_volume(is_named: bool) -> None:
+    cluster = with_row(db())
+    ((node_id, name),) = cluster.disks
+    cluster.down()
+    cluster.slow = True
+    cluster.create_service("new", db(f"{name}:/d") if is_named else db(), name="g_db")
+    draft = Draft(cluster.store)
+    task = api.Task(service_id="new", service_name="g_db", slot=1, revision=1)
+    records.record_assignment(draft, task, [name] * is_named, draft.node(node_id))
+    before, after = (records.get_record(view, name, node_id) for view in (cluster.store, draft))
+    assert (before.HasField("expiry"), after.HasField("expiry")) == (True, False)

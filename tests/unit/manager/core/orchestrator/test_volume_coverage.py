@@ -287,3 +287,10 @@ def test_global_reader_of_a_found_volume_is_in_no_group(cluster) -> None:
     have(cluster, "a")
     spread_of(cluster, "shipper", mounting(cluster, "data:ro", replicas=None))
     assert group_of(cluster.store, ["data"], "a").service_names == []
+
+
+def test_writer_of_an_images_volume_outranks_its_reader(cluster) -> None:
+    cluster.unnamed_data["db"] = [ANONYMOUS]
+    start(cluster, "db", labelled(cluster.spec(), STACK_LABEL, "shop"))
+    start(cluster, "audit", mounting(cluster, f"{ANONYMOUS}:ro"))
+    assert list_groups(cluster, "shop") == [[ANONYMOUS]]

@@ -88,6 +88,7 @@ def test_no_task_creates_a_volume_that_is_being_installed(cluster) -> None:
     start(cluster, "db", with_volume(cluster))
     begin(cluster, "copy", as_name="new")
     work(cluster, until="install")
-    assert spread_of(cluster, "app", with_volume(cluster, "new", placement=on("a"))) == {"": 1}
+    cluster.create_service("app", with_volume(cluster, "new", placement=on("a")))
+    assert [task.node_id for task in cluster.tasks("app")] == [""]
     work(cluster)
     assert cluster.spread("app") == {"a": 1}

@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core import recovery
 from swarm.manager.core.attention.problems import problems_of_service
+from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers import copies
 from swarm.manager.core.validate import node as nodes
@@ -292,3 +293,19 @@ def test_restored_cluster_continues_only_its_own_backups(cluster):
     restore(cluster, back_up(cluster))
     assert not is_current(cluster.store, api.BackupStatus())
     assert is_current(cluster.store, api.BackupStatus(incarnation=cluster.store.incarnation))
+
+
+def test_connected_node_gets_each_change_of_its_marks(cluster):
+    def receive() -> list[bool]:
+        cluster.pass_time(1)
+        sent = sessions.flush(cluster.store, cluster.now).messages[-1].full_message()
+        return [mark.abandoned for mark in sent.assignments.volume_marks.marks]
+
+    sessions = Sessions()
+    cluster.followers.append(lambda rows: sessions.apply_changes(rows, cluster.store, cluster.now))
+    sessions.open_session("s", "a", api.SessionHello(), cluster.now)
+    assert receive() == []
+    start(cluster, "db", with_volume(cluster))
+    assert receive() == [False]
+    choose(cluster, ABANDON)
+    assert receive() == [True]
