@@ -78,7 +78,7 @@ class PlacementInvariants:
                 "a task goes only to a node that allows its host access",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
             )
-        # A task may return to its volumes during a rolling drain, if a transfer has stopped it.
+        # A task may return to its volumes on a draining or paused node after a transfer.
         returns = task.volumes and any(
             row.spec.HasField("drain") and suits(row, spec) for row in rows
         )
@@ -87,7 +87,8 @@ class PlacementInvariants:
                 "constraints hold, and no task goes to a drained node",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
             )
-        if len(rows) > 1 and all(is_down(row) or _is_paused(row) for row in rows):
+        is_closed = (is_down(row) or (_is_paused(row) and not task.volumes) for row in rows)
+        if len(rows) > 1 and all(is_closed):
             raise Violation(
                 "no task goes to a node that is down or paused",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",

@@ -1,4 +1,4 @@
-"""Planted bugs in users' rights, their revocation and the audit log."""
+"""Planted bugs in users' rights and the audit log."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Planted bugs in how nodes report their condition, and in what the managers make of it."""
+"""Planted bugs in what the managers make of a node's condition."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Planted bugs in the store, the reconciler and the scheduler."""
+"""Planted bugs in the store and the reconciler."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Planted bugs in the orchestration of updates, jobs, drains and one-off services."""
+"""Planted bugs in the orchestration of updates and jobs."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
