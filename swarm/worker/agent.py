@@ -273,9 +273,9 @@ class Agent:
                 self._disk, self._database.save, effect.puts, effect.deletes
             )
         except DatabaseError as error:
-            self.deliver(events.SaveFailed(effect.ticket, str(error)))
+            self.deliver(events.SaveFailed(str(error)))
         else:
-            self.deliver(events.Saved(effect.ticket))
+            self.deliver(events.Saved())
 
     async def _list_tasks(self) -> None:
         try:

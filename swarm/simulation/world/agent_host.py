@@ -482,14 +482,14 @@ class AgentHost(Restartable):
 
     def _save_rows(self, save: effects.Save) -> None:
         if self.is_disk_full:
-            self.submit(events.SaveFailed(save.ticket, "no space left on device"))
+            self.submit(events.SaveFailed("no space left on device"))
             return
         for kind, key, value in save.puts:
             check_row(self.name, kind, value)
             self.rows[kind, key] = value
         for place in save.deletes:
             self.rows.pop(place, None)
-        self.submit(events.Saved(save.ticket))
+        self.submit(events.Saved())
 
     def _finish_stop(self, epoch: int, task_id: str) -> None:
         """Make a container exit after its stop signal, even if the agent has since crashed."""

@@ -25,7 +25,6 @@ class Save:
     The result is Saved or SaveFailed. Only one transaction is in flight at a time.
     """
 
-    ticket: int
     puts: Sequence[Row]
     deletes: Sequence[tuple[str, str]]
 

@@ -1,8 +1,7 @@
 """The events that `AgentCore.handle` accepts.
 
 Fields named `*_ns` are Unix times in nanoseconds. An event that reports the result of an effect
-identifies it by task ID, save ticket or session number. Late results of abandoned effects are
-ignored.
+identifies it by task ID or session number. Late results of abandoned effects are ignored.
 """
 
 from __future__ import annotations
@@ -50,12 +49,11 @@ class Wake:
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    ticket: int
+    """The transaction in flight has reached the disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class SaveFailed:
-    ticket: int
     error: str
 
 

@@ -16,7 +16,6 @@ class Journal:
     """
 
     def __init__(self) -> None:
-        self._ticket = 0
         self._pending: dict[tuple[str, str], bytes | None] = {}
         self._waiting: list[str] = []
         self._in_flight: dict[tuple[str, str], bytes | None] | None = None
@@ -41,26 +40,21 @@ class Journal:
         """Return the next transaction, or None if one is in flight or nothing is pending."""
         if self._in_flight is not None or not (self._pending or self._waiting):
             return None
-        self._ticket += 1
         self._in_flight, self._pending = self._pending, {}
         self._in_flight_waiting, self._waiting = self._waiting, []
         puts = [Row(kind, key, v) for (kind, key), v in self._in_flight.items() if v is not None]
         deletes = [place for place, value in self._in_flight.items() if value is None]
-        return Save(self._ticket, puts, deletes)
+        return Save(puts, deletes)
 
-    def finish_save(self, ticket: int) -> list[str]:
-        """Mark a transaction as durable and return the IDs of the tasks that waited for it."""
-        if self._in_flight is None or ticket != self._ticket:
-            return []
+    def finish_save(self) -> list[str]:
+        """Mark the transaction as durable and return the IDs of the tasks that waited for it."""
         waiters, self._in_flight_waiting = self._in_flight_waiting, []
         self._in_flight = None
         return waiters
 
-    def abort_save(self, ticket: int) -> bool:
-        """Queue the writes of a failed transaction again. Return False for an unknown `ticket`."""
-        if self._in_flight is None or ticket != self._ticket:
-            return False
+    def abort_save(self) -> None:
+        """Queue the writes of the failed transaction again."""
+        assert self._in_flight is not None
         self._pending = self._in_flight | self._pending
         self._waiting = self._in_flight_waiting + self._waiting
         self._in_flight, self._in_flight_waiting = None, []
-        return True

@@ -18,9 +18,6 @@ class Outbox:
         self._unacknowledged: dict[str, api.TaskStatus] = {}
         self._unsent: dict[str, None] = {}
 
-    def __len__(self) -> int:
-        return len(self._unacknowledged)
-
     @property
     def has_unsent(self) -> bool:
         return bool(self._unsent)

@@ -177,19 +177,18 @@ class AgentCore:
             )
         self._finish_stop_all()
         self._serve_session(self._session.run_timers(now), now, now_ns)
-        self._flush_journal()
         return self._out
 
     def _dispatch_event(self, event: events.Event, now: float, now_ns: int) -> None:
         match event:
             case events.Loaded():
                 self._on_loaded(event, now)
-            case events.Saved(ticket=ticket):
+            case events.Saved():
                 self._retries.note_success("save")
-                for task_id in self._journal.finish_save(ticket):
+                for task_id in self._journal.finish_save():
                     self._step_task(task_id, task_messages.TaskSaved(), now, now_ns)
-            case events.SaveFailed(ticket=ticket, error=error):
-                self._save_failed(ticket, error, now)
+            case events.SaveFailed(error=error):
+                self._save_failed(error, now)
             case events.RuntimeListed(found=found):
                 self._on_listed(found, now, now_ns)
             case events.RuntimeListFailed(error=error):
@@ -346,9 +345,6 @@ class AgentCore:
         return TaskStateMachine(task, spec, self._facts, self._config.task, self._dependencies)
 
     def _on_listed(self, found: Iterable[Found], now: float, now_ns: int) -> None:
-        self._retries.note_success("list")
-        if self._found is not None:
-            return
         self._found = {container.task_id: container for container in found}
         for task_id in list(self._tasks):
             self._match_container(task_id, now, now_ns)
@@ -508,7 +504,7 @@ class AgentCore:
         if machine.has_output:
             self._out += self._subscriptions.start_reading(machine.id)
         else:
-            self._subscriptions.skip_task(machine.id, following=not machine.will_have_output)
+            self._subscriptions.skip_task(machine.id, following=machine.is_terminal)
 
     def _end_subscriptions(self) -> None:
         for subscription_id, error in self._subscriptions.pop_done():
@@ -567,9 +563,6 @@ class AgentCore:
     def _wake_tasks(self, now: float, now_ns: int) -> None:
         for task_id in self._wakeups.pop_due(now):
             self._step_task(task_id, task_messages.Due(), now, now_ns)
-        at = self._retries.next_wakeup()
-        if at is None or at > now:
-            return
         listing = self._retries.is_paused("list")
         self._retries.end_pauses(now)
         if listing and not self._retries.is_paused("list"):
@@ -617,14 +610,12 @@ class AgentCore:
         if save is not None:
             self._out.append(save)
 
-    def _save_failed(self, ticket: int, error: str, now: float) -> None:
-        if self._journal.abort_save(ticket):
-            self._retries.note_failure("save", now)
-            self._out.append(
-                effects.Warn(
-                    f"The agent can't write its database ({error}). Tasks wait until it can."
-                )
-            )
+    def _save_failed(self, error: str, now: float) -> None:
+        self._journal.abort_save()
+        self._retries.note_failure("save", now)
+        self._out.append(
+            effects.Warn(f"The agent can't write its database ({error}). Tasks wait until it can.")
+        )
 
     def _stop_all(self, now: float, now_ns: int) -> None:
         self._stopping_all = True

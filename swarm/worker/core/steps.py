@@ -113,10 +113,10 @@ class Steps:
             return False
         if step.HasField("discard"):
             # Even a stopped container keeps its volumes from being removed.
-            return not any(names.intersection(_data_of(machine)) for machine in machines)
+            return not any(names.intersection(data_of(machine.task)) for machine in machines)
         return not _needs_quiet(step) or not any(
             # A container that belongs to no known task could mount anything.
-            machine.may_run and (machine.spec is None or names.intersection(_data_of(machine)))
+            machine.may_run and (machine.spec is None or names.intersection(data_of(machine.task)))
             for machine in machines
         )
 
@@ -128,7 +128,3 @@ def _replaces_data(step: api.VolumeStep) -> bool:
 def _needs_quiet(step: api.VolumeStep) -> bool:
     is_last_pass = step.send.is_last or step.copy.is_last
     return is_last_pass or step.WhichOneof("action") in ("install", "revert", "retire", "discard")
-
-
-def _data_of(machine: TaskStateMachine) -> list[str]:
-    return [*data_of(machine.task), *machine.status.data]

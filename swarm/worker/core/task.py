@@ -119,7 +119,7 @@ class TaskStateMachine:
         spec: api.ServiceSpec | None,
         node: NodeFacts,
         times: TaskTimes,
-        dependencies: Dependencies | None = None,
+        dependencies: Dependencies,
     ) -> None:
         self.task = api.Task()
         self.task.CopyFrom(task)
@@ -132,7 +132,7 @@ class TaskStateMachine:
         self.served = False
         # The task neither starts nor drains before this time, when its route has reached all nodes.
         self.routed_at: float | None = None
-        self._dependencies = dependencies or Dependencies()
+        self._dependencies = dependencies
         self.node = node
         self._times = times
         self._out: list[effects.Effect | task_messages.AgentRequest] = []
@@ -210,13 +210,13 @@ class TaskStateMachine:
         return self.phase in (Phase.REMOVE_QUEUED, Phase.REMOVING)
 
     @property
-    def will_have_output(self) -> bool:
-        return not self.has_output and self.status.state < api.TASK_STATE_COMPLETE
+    def is_terminal(self) -> bool:
+        return self.status.state >= api.TASK_STATE_COMPLETE
 
     @property
     def needs_links(self) -> bool:
         """True if the task needs network interfaces, because it is active or being prepared."""
-        return self.status.state < api.TASK_STATE_COMPLETE or self.phase is Phase.PREPARING
+        return not self.is_terminal or self.phase is Phase.PREPARING
 
     def row(self) -> bytes:
         return self.task.SerializeToString()
@@ -300,10 +300,7 @@ class TaskStateMachine:
         changed = task.desired_state > self.task.desired_state
         if changed:
             self.task.desired_state = task.desired_state
-        if (
-            task.status.state >= api.TASK_STATE_COMPLETE
-            and self.status.state < api.TASK_STATE_COMPLETE
-        ):
+        if task.status.state >= api.TASK_STATE_COMPLETE and not self.is_terminal:
             data = list(self.status.data)
             self.task.status.CopyFrom(task.status)
             self.status.data[:] = data
@@ -316,8 +313,6 @@ class TaskStateMachine:
             self._out.append(task_messages.SaveTask())
 
     def _compared(self, found: Found | None, interruption: str, now_ns: int) -> None:
-        if self.phase is not Phase.UNKNOWN:
-            return
         state = self.status.state
         self._touched = found is not None or state >= api.TASK_STATE_PREPARING
         self._was_started = (
@@ -343,8 +338,8 @@ class TaskStateMachine:
             self.phase = Phase.CREATED
         else:
             self.phase = Phase.UP
-            if found.state is ContainerState.EXITED and (found.exit or self.spec is None):
-                self._on_exited(found.exit or Exit(None, now_ns), now_ns)
+            if found.exit:
+                self._on_exited(found.exit, now_ns)
 
     def _missing(self, now_ns: int) -> None:
         """Handle a task whose container is missing, without ever starting the task twice."""
@@ -388,7 +383,7 @@ class TaskStateMachine:
             self._put_status(copy_with(self.status, err=obstacle, timestamp_ns=at_ns))
 
     def _on_saved(self, now_ns: int) -> None:
-        if self._is_ending or self.phase not in (Phase.PREPARE_SAVING, Phase.START_SAVING):
+        if self.phase not in (Phase.PREPARE_SAVING, Phase.START_SAVING):
             return
         assert self.spec is not None
         if not self._runs_already and (error := why_forbidden(self.spec, self.node)):
@@ -531,7 +526,7 @@ class TaskStateMachine:
     @property
     def _is_ending(self) -> bool:
         """True if the task was asked to stop, has failed or is in a terminal state."""
-        return self._to_stop or bool(self._fault) or self.status.state >= api.TASK_STATE_COMPLETE
+        return self._to_stop or bool(self._fault) or self.is_terminal
 
     @property
     def _wants_start(self) -> bool:
@@ -703,7 +698,7 @@ class TaskStateMachine:
         exit_code: int | None = None,
     ) -> None:
         """Advance the task's observed state, unless it is already further along or terminal."""
-        if state <= self.status.state or self.status.state >= api.TASK_STATE_COMPLETE:
+        if state <= self.status.state or self.is_terminal:
             return
         status = self._next_status(state, at_ns)
         status.message = message

@@ -83,11 +83,11 @@ async def test_effects_after_a_failing_effect_still_run(
         raise KeyError("web")
 
     monkeypatch.setattr(NodePorts, "update_routes", fail)
-    core = Core(effects.UpdateRoutes(RouteChanges()), effects.Save(1, [], []))
+    core = Core(effects.UpdateRoutes(RouteChanges()), effects.Save([], []))
     agent = an_agent(core, tmp_path, FakeRuntime())
     agent.deliver(events.Wake())
     assert await core.heard.get() == events.Wake()
-    assert await asyncio.wait_for(core.heard.get(), WAIT_S) == events.Saved(1)
+    assert await asyncio.wait_for(core.heard.get(), WAIT_S) == events.Saved()
     await agent.close()
 
 

@@ -174,7 +174,7 @@ class World:
             self.rows[kind, key] = value
         for place in save.deletes:
             self.rows.pop(place, None)
-        return events.Saved(save.ticket)
+        return events.Saved()
 
     def _do_ListRuntime(self, _: effects.ListRuntime) -> events.Event:
         return events.RuntimeListed(

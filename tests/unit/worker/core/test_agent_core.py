@@ -32,9 +32,8 @@ def test_unwritable_database_blocks_only_starts(world):
     world.held = {effects.Save}
     world.assign("t2")
     world.pass_time(0)
-    save = world.of(effects.Save)[-1]
     world.pending.clear()
-    world.give(events.SaveFailed(save.ticket, "disk full"))
+    world.give(events.SaveFailed("disk full"))
     assert any("disk full" in warning.message for warning in world.of(effects.Warn))
     world.pass_time(2)
     assert world.status("t1").state == api.TASK_STATE_RUNNING

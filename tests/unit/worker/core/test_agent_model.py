@@ -19,7 +19,7 @@ FAILURES = {
     effects.Wait: lambda e: events.WaitFailed(e.task_id, "failed"),
     effects.Stop: lambda e: events.StopFailed(e.task_id, "failed"),
     effects.Remove: lambda e: events.RemoveFailed(e.task_id, "failed"),
-    effects.Save: lambda e: events.SaveFailed(e.ticket, "failed"),
+    effects.Save: lambda e: events.SaveFailed("failed"),
     effects.ListRuntime: lambda e: events.RuntimeListFailed("failed"),
     effects.OpenPorts: lambda e: events.PortsFailed(e.task_id, "failed"),
     effects.WatchHealth: lambda e: events.HealthFailed(e.task_id, "failed"),

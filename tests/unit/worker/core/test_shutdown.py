@@ -110,7 +110,7 @@ def test_container_without_restart_is_not_run_again(world):
 
 def test_full_disk_does_not_delay_a_shutdown(world):
     start_task(world)
-    world._do_Save = lambda save: events.SaveFailed(save.ticket, "the disk is full")
+    world._do_Save = lambda _: events.SaveFailed("the disk is full")
     world.give(events.ShutDown())
     world.pass_time(5)
     assert world.of(effects.AllStopped)
