@@ -358,9 +358,13 @@ class TaskStateMachine:
             self.phase = Phase.PREPARE_SAVING
             self._set_state(api.TASK_STATE_PREPARING, "preparing", now_ns)
             self._out.append(task_messages.SaveTask(wait=True))
+        elif self.phase is Phase.START_QUEUED and self._runs_already:
+            # An adoption starts nothing, so it doesn't wait for a database that may be unwritable.
+            self._set_state(api.TASK_STATE_STARTING, "starting", now_ns)
+            self._start_container()
         elif self.phase is Phase.START_QUEUED:
             self.phase = Phase.START_CHECKING
-            if not self._runs_already and (names := exclusive_data(self.status, self.spec)):
+            if names := exclusive_data(self.status, self.spec):
                 self._out.append(effects.FindOutsideWriters(self.id, names))
             else:
                 self._start_or_wait("", now, now_ns)
@@ -386,7 +390,7 @@ class TaskStateMachine:
         if self.phase not in (Phase.PREPARE_SAVING, Phase.START_SAVING):
             return
         assert self.spec is not None
-        if not self._runs_already and (error := why_forbidden(self.spec, self.node)):
+        if error := why_forbidden(self.spec, self.node):
             self._finish_step(Phase.ENDED)
             self._set_state(api.TASK_STATE_REJECTED, self.status.message, now_ns, Failure(error))
         elif self.phase is Phase.PREPARE_SAVING:
@@ -401,9 +405,12 @@ class TaskStateMachine:
             self._touched = True
             self._out.append(effects.Prepare(run))
         else:
-            self.phase = Phase.STARTING
-            self._was_started = True
-            self._out.append(effects.Start(self.id))
+            self._start_container()
+
+    def _start_container(self) -> None:
+        self.phase = Phase.STARTING
+        self._was_started = True
+        self._out.append(effects.Start(self.id))
 
     def _on_prepared(self, prepared: events.Prepared, now_ns: int) -> None:
         if self.phase is Phase.PREPARING:

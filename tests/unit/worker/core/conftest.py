@@ -205,11 +205,11 @@ class World:
 
     def _do_Start(self, effect: effects.Start) -> events.Event:
         task_id = effect.task_id
-        assert self.saved_state(task_id) >= api.TASK_STATE_STARTING, "not durable before the act"
         if task_id in self.start_fails:
             return events.StartFailed(task_id, *self.start_fails[task_id])
         container = self.containers[task_id]
         if container.state is ContainerState.CREATED:
+            assert self.saved_state(task_id) >= api.TASK_STATE_STARTING, "not saved first"
             container.state = ContainerState.RUNNING
             container.starts += 1
             assert container.starts == 1, "started twice"

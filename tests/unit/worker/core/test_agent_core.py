@@ -413,3 +413,14 @@ def test_finished_task_can_be_attached_for_its_output(world):
     world.pass_time(1)
     ask_for(world, "t1")
     assert len(world.of(effects.Attach)) == 1
+
+
+def test_tasks_are_adopted_with_an_unwritable_database(world):
+    world.assign("t1", api.ServiceSpec(endpoint={"ports": [{"target_port": 80}]}))
+    world.pass_time(1)
+    world._do_Save = lambda _: events.SaveFailed("disk full")
+    restart(world)
+    assert "t1" in world.open_ports
+    world.exit("t1", 7)
+    world.pass_time(1)
+    assert world.status("t1").err == "task: non-zero exit (7)"
