@@ -337,13 +337,14 @@ class DockerRuntime(port.Runtime):
             if attach_first:
                 await self._attach_early(task_id, container)
             try:
-                await self._start_once(container)
+                found = await self._start_once(container)
             except DockerError as error:
                 await self._release_held(task_id)
                 raise port.RuntimeFailed(
                     describe_error(error), await self._exit_code(container)
                 ) from None
-        found = await self._inspect(container)
+        else:
+            found = await self._inspect(container)
         if found["HostConfig"].get("CgroupParent"):
             await asyncio.to_thread(cgroup.limit_deployers)
         started = self._started[task_id] = state.parse_started(found)
@@ -353,20 +354,19 @@ class DockerRuntime(port.Runtime):
             loop.call_later(HOLD_S, lambda: loop.create_task(self._release_held(task_id)))
         return started
 
-    async def _start_once(self, container: DockerContainer) -> None:
-        """Start the container exactly once.
+    async def _start_once(self, container: DockerContainer) -> dict[str, Any]:
+        """Start the container exactly once, and inspect it.
 
         If the connection drops, wait for Docker to come back and ask whether the container has
-        started.
+        started. After an error, the agent would replace a task whose container runs.
         """
         asked = False
         while True:
             try:
-                if asked and (await container.show())["State"]["Status"] != "created":
-                    return
-                asked = True
-                await container.start()
-                return
+                if not asked or (await container.show())["State"]["Status"] == "created":
+                    asked = True
+                    await container.start()
+                return await container.show()
             except DockerError as error:
                 if error.status != CONNECTION_STATUS:
                     raise

@@ -23,6 +23,7 @@ class Engine:
         self.states: dict[str, str] = {}
         self.starts = 0
         self.breaks = False
+        self.dropped_inspections = 0
         self.made = asyncio.Event()
         self.volumes: list[dict[str, object]] = []
         self.waiting = 0
@@ -56,6 +57,10 @@ class Engine:
 
     async def _show(self, request: web.Request) -> web.Response:
         status = self.states[request.match_info["id"]]
+        if self.dropped_inspections:
+            self.dropped_inspections -= 1
+            assert request.transport is not None
+            request.transport.abort()
         return web.json_response(
             {
                 "Id": request.match_info["id"],
@@ -148,6 +153,16 @@ async def test_cancelled_prepare_still_tracks_container(
     preparing.cancel()
     await asyncio.wait({preparing})
     assert (await runtime.start("t1")).container_id == "t1"
+
+
+async def test_start_succeeds_if_docker_restarts_right_after_it(
+    engine: Engine, runtime: DockerRuntime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(driver, "RECONNECT_S", 0)
+    await runtime.prepare(make_run("t1", "t1", "image"))
+    engine.dropped_inspections = 3  # aiohttp itself repeats a request once.
+    assert (await runtime.start("t1")).pid == 7
+    assert engine.starts == 1
 
 
 async def test_engine_failure_is_not_blamed_on_the_image(
