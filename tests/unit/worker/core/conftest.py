@@ -75,6 +75,7 @@ class World:
         self.waits: set[str] = set()
         self.watched: set[str] = set()
         self.open_ports: dict[str, tuple[effects.TaskPort, ...]] = {}
+        self.sent_state_by_task: dict[str, int] = {}
         self.done: list[effects.Effect] = []
         self.core = AgentCore("node1", self.rng, self.config)
         self.managers = ("m1:2378",)
@@ -111,6 +112,7 @@ class World:
         self.pending.clear()
         self.waits.clear()
         self.watched.clear()
+        self.sent_state_by_task.clear()
         self.open_ports.clear()
         self.manager.session = None
 
@@ -120,6 +122,9 @@ class World:
                 self._take(effect)
 
     def _take(self, effect: effects.Effect) -> None:
+        assert isinstance(effect, effects.Effect)
+        if isinstance(effect, effects.TaskEffect | effects.ListRuntime):
+            assert all(effect != other for other, _ in self.pending), "asked twice"
         self.done.append(effect)
         self.pending.append((effect, lambda: self._perform(effect)))
 
@@ -160,6 +165,12 @@ class World:
         self.held -= set(kinds)
         self.settle()
 
+    def answer(self, kind: type, event: events.Event) -> None:
+        """Give `event` as the result of the only pending effect of this kind."""
+        (entry,) = (entry for entry in self.pending if isinstance(entry[0], kind))
+        self.pending.remove(entry)
+        self.give(event)
+
     def of(self, kind: type) -> list:
         return [effect for effect in self.done if isinstance(effect, kind)]
 
@@ -171,7 +182,7 @@ class World:
 
     def _do_Save(self, save: effects.Save) -> events.Event:
         for kind, key, value in save.puts:
-            self.rows[kind, key] = value
+            self.rows[kind, key] = bytes(value)
         for place in save.deletes:
             self.rows.pop(place, None)
         return events.Saved()
@@ -224,6 +235,7 @@ class World:
             return events.WaitFailed(effect.task_id, "no such container")
         if container.exit is not None:
             return events.Exited(effect.task_id, container.exit)
+        assert effect.task_id not in self.waits, "asked twice"
         self.waits.add(effect.task_id)
         return None
 
@@ -297,7 +309,10 @@ class World:
             history = self.manager.reported.setdefault(update.task_id, [])
             latest = api.TaskStatus()
             latest.CopyFrom(update.status)
-            assert not history or latest.state >= history[-1].state, "a state went back"
+            assert latest.state >= self.sent_state_by_task.get(update.task_id, 0), "it went back"
+            self.sent_state_by_task[update.task_id] = latest.state
+            if history and latest.state < history[-1].state:
+                continue  # The last agent crashed before it had saved the later state.
             history.append(latest)
             task = self.manager.tasks.get(update.task_id)
             if task is not None:
@@ -346,6 +361,7 @@ class World:
         self,
         tasks: Sequence[api.Task] = (),
         removed: Sequence[str] = (),
+        **fields: object,
     ) -> None:
         self.manager.revision += 1
         self.receive(
@@ -355,6 +371,7 @@ class World:
                 tasks=tasks,
                 removed_task_ids=removed,
                 revisions=self.manager.revisions.values(),
+                **fields,
             )
         )
 
@@ -416,6 +433,11 @@ class World:
     def status(self, task_id: str) -> api.TaskStatus:
         """Return the task's last status that the manager received."""
         return self.manager.reported[task_id][-1]
+
+    def description(self) -> api.NodeDescription:
+        """Return the last update of the node's description that the manager received."""
+        self.settle()
+        return [one.description for one in self.manager.heard if one.HasField("description")][-1]
 
     def states(self, task_id: str) -> list[int]:
         return [status.state for status in self.manager.reported.get(task_id, [])]

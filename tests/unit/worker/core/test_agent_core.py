@@ -67,6 +67,7 @@ def test_exit_while_agent_was_down_is_reported(world):
     assert world.status("t1").state == api.TASK_STATE_COMPLETE
     assert world.status("t2").err == "task: non-zero exit (3)"
     assert world.status("t2").container.exit_code == 3
+    assert len(world.of(effects.Start)) == 2
 
 
 def test_tasks_are_adopted_without_a_manager(world):
@@ -170,7 +171,13 @@ def test_tasks_that_a_complete_set_does_not_name_are_removed(world):
     world.send_complete()
     world.pass_time(1)
     assert list(world.containers) == ["t2"]
-    assert ("revision", "svc-t2.1") in world.rows
+    world.manager.revisions.clear()
+    world.send_change()
+    world.settle()
+    assert ("revision", "svc-t1.1") in world.rows, "a manager sends it only once in a session"
+    world.send_complete()
+    world.settle()
+    assert [key for kind, key in world.rows if kind == "revision"] == ["svc-t2.1"]
 
 
 def test_older_assignments_are_refused(world):
@@ -261,10 +268,17 @@ def test_stop_all_leaves_nothing_and_deregisters(world):
     world.assign("t1")
     world.assign("t2")
     world.pass_time(1)
+    world.send_change(routes=api.Routes(services=[{"service_id": "s1"}]))
+    world.held = {effects.Save}
     world.give(events.StopAll())
+    world.assign("late")
     world.pass_time(3)
     assert not world.containers
-    assert world.of(effects.AllStopped)
+    assert world.of(effects.UpdateRoutes)[-1].changes.services == {"s1": None}
+    assert not world.of(effects.AllStopped)
+    world.release(effects.Save)
+    world.give(events.Wake())
+    assert len(world.of(effects.AllStopped)) == 1
     assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
     assert world.manager.heard[-1].WhichOneof("kind") == "goodbye"
     world.pass_time(5)
@@ -424,3 +438,109 @@ def test_tasks_are_adopted_with_an_unwritable_database(world):
     world.exit("t1", 7)
     world.pass_time(1)
     assert world.status("t1").err == "task: non-zero exit (7)"
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_leaving_node_removes_containers_that_it_forgot(world, is_listed):
+    world.assign("running")
+    world.assign("exited")
+    world.assign("created", desired=api.TASK_STATE_READY)
+    world.settle()
+    world.exit("exited", 0)
+    world.rows.clear()
+    world.manager_up, world.held = False, set() if is_listed else {effects.ListRuntime}
+    restart(world)
+    world.give(events.StopAll())
+    assert not world.of(effects.AllStopped)
+    world.release(effects.ListRuntime)
+    assert not world.containers
+    assert world.of(effects.AllStopped)
+
+
+@pytest.mark.parametrize("crashes", [True, False])
+@pytest.mark.parametrize("order", ["shutdown", "orphaned"])
+def test_task_that_the_managers_ended_is_stopped(world, order, crashes):
+    world.declares_volume = True
+    task = world.assign("t1")
+    world.pass_time(1)
+    world.held = {effects.Stop}
+    if order == "shutdown":
+        task.desired_state = api.TASK_STATE_SHUTDOWN
+    else:
+        task.status.CopyFrom(api.TaskStatus(state=api.TASK_STATE_ORPHANED))
+    world.send_change([task])
+    world.settle()
+    if crashes:
+        world.manager_up = False
+        restart(world)
+    assert world.core.tasks["t1"].status.data == ["t1"], "the next writer waits for this task"
+    world.release(effects.Stop)
+    assert world.containers["t1"].state is ContainerState.EXITED
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_stop_that_arrives_before_the_list_is_no_failure(world, exists):
+    world.assign("t1")
+    world.pass_time(1)
+    world.held = {effects.ListRuntime}
+    restart(world)
+    world.want("t1", api.TASK_STATE_SHUTDOWN)
+    world.pass_time(1)
+    assert not world.ended("t1")
+    if not exists:
+        world.containers.clear()
+    world.release(effects.ListRuntime)
+    world.pass_time(1)
+    assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
+
+
+def test_container_that_forgot_its_start_is_not_run_again(world):
+    world.assign("t1")
+    world.pass_time(1)
+    world.containers["t1"].state = ContainerState.CREATED
+    restart(world)
+    assert world.status("t1").state == api.TASK_STATE_FAILED
+
+
+def test_only_an_unfinished_preparation_is_repeated(world):
+    world.assign("finished", desired=api.TASK_STATE_READY)
+    world.settle()
+    world.held = {effects.Prepare}
+    world.assign("unfinished")
+    world.settle()
+    world.containers["unfinished"] = world.containers["finished"]
+    world.done.clear()
+    world.manager_up = False
+    restart(world)
+    assert [each.run.task_id for each in world.of(effects.Prepare)] == ["unfinished"]
+
+
+def test_agent_starts_with_rows_that_it_cannot_use(world):
+    world.assign("t1")
+    world.send_change(data_path_port=2378)
+    world.pass_time(1)
+    del world.rows["revision", "svc-t1.1"]
+    world.rows |= {("removed_service", "of 0.2.0"): b"", ("future", ""): b""}
+    restart(world)
+    assert world.core.tasks["t1"].running
+    assert len(world.of(effects.Warn)) == 2
+    assert ("removed_service", "of 0.2.0") not in world.rows
+
+
+def test_followed_logs_end_if_the_task_never_starts(world):
+    world.held = {effects.Prepare}
+    world.assign("t1")
+    subscribe(world, "t1", follow=True)
+    world.answer(effects.Prepare, events.PrepareFailed("t1", "no such image"))
+    world.settle()
+    assert [(end.done, end.error) for end in log_ends(world)] == [(True, "")]
+
+
+def test_waiting_clients_end_with_their_session(world):
+    world.held = {effects.Start}
+    world.assign("t1")
+    ask_for(world, "t1")
+    subscribe(world, "t1", follow=True)
+    world.give(events.SessionClosed(world.manager.session, "reset"))
+    world.release(effects.Start)
+    assert not world.of(effects.Attach | effects.ReadLogs)

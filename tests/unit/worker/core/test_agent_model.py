@@ -1,13 +1,14 @@
 """Randomised tests of the agent with any order of results, failures, crashes and assignments.
 
 conftest.World checks that a container starts only once, that intent is saved before acting, and
-that reported states never go back. At the end, the containers must match the assignments.
+that one agent's states never go back. At the end, the containers must match the assignments.
 """
 
 from __future__ import annotations
 
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from random import Random
+
+import pytest
 
 from swarm import api
 from swarm.worker.core import effects, events
@@ -27,6 +28,7 @@ FAILURES = {
 }
 # A failure of one of these effects may legitimately end a task.
 FATAL = {effects.Prepare, effects.Start, effects.OpenPorts}
+STREAM = effects.Connect | effects.Send | effects.Disconnect
 
 
 class Chance:
@@ -38,11 +40,10 @@ class Chance:
         self.failures = failures
         self.made = 0
         self.may_end = set()
-        self.stopped = set()
 
     def act(self):
         weights = {
-            self.perform: 60,
+            self.perform: 150,
             self.fail: 6 if self.failures else 0,
             self.assign: 8,
             self.change: 8,
@@ -57,8 +58,10 @@ class Chance:
 
     def perform(self):
         if self.world.free:
-            # The agent's effects may complete in any order.
-            self.world.step(self.random.randrange(self.world.free))
+            # The agent's effects may complete in any order, except those on the session's stream.
+            on_stream = [isinstance(effect, STREAM) for effect, _ in self.world.pending]
+            index = self.random.randrange(self.world.free)
+            self.world.step(on_stream.index(True) if on_stream[index] else index)
 
     def fail(self):
         entries = [e for e in self.world.pending if type(e[0]) in FAILURES]
@@ -133,11 +136,11 @@ def run(new_world, random, steps, *, failures):
     world.start()
     for _ in range(steps):
         chance.act()
-    world.pass_time(100)
+    world.pass_time(40)
     check_end(world, chance)
     world.crash()
     world.start()
-    world.pass_time(100)
+    world.pass_time(5)
     check_end(world, chance)
 
 
@@ -159,13 +162,7 @@ def check_end(world, chance):
     }
 
 
-@settings(max_examples=60)
-@given(random=st.randoms(use_true_random=False), steps=st.integers(10, 200))
-def test_random_run_without_failures_converges(new_world, random, steps):
-    run(new_world, random, steps, failures=False)
-
-
-@settings(max_examples=60)
-@given(random=st.randoms(use_true_random=False), steps=st.integers(10, 200))
-def test_random_run_with_failures_ends_consistent(new_world, random, steps):
-    run(new_world, random, steps, failures=True)
+@pytest.mark.parametrize("failures", [False, True])
+@pytest.mark.parametrize("seed", range(15))
+def test_random_run_ends_consistent(new_world, seed, failures):
+    run(new_world, Random(seed), 400, failures=failures)

@@ -14,7 +14,7 @@ from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
 from swarm.worker.core.network.routes import compute_rank
 from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
-from swarm.worker.runtime.port import TaskNetwork
+from swarm.worker.runtime.port import HealthStatus, TaskNetwork
 
 HERE, THERE = "10.0.1.11", "10.0.1.22"
 
@@ -350,3 +350,51 @@ def test_task_without_network_avoids_the_machines_routes(node):
     node.pass_time(1)
     assert any(str(each.key[0]).startswith("198.18.") for each in list_elements(node, "homes"))
     assert any("network front overlaps" in str(effect) for effect in node.done)
+
+
+@pytest.mark.parametrize(("options", "expected"), [([], ["ndots:0"]), (["ndots:2"], ["ndots:2"])])
+def test_short_names_come_first_unless_ndots_is_set(node, options, expected):
+    node.assign("t2", api.ServiceSpec(task={"container": {"dns": {"options": options}}}))
+    node.settle()
+    assert node.of(effects.Prepare)[0].run.container.dns.options == expected
+
+
+@pytest.mark.parametrize(
+    ("ports", "networks", "health", "is_drained"),
+    [
+        ([{"target_port": 80}], [], HealthStatus.HEALTHY, True),
+        ([{"target_port": 80}], [], HealthStatus.STARTING, False),
+        ([{"target_port": 80}], [{"network_id": "none"}], HealthStatus.HEALTHY, False),
+        ([], [], HealthStatus.HEALTHY, False),
+    ],
+)
+def test_router_drains_only_a_task_that_had_clients(node, ports, networks, health, is_drained):
+    node.health["t2"] = health
+    node.assign("t2", api.ServiceSpec(endpoint={"ports": ports}, task={"networks": networks}))
+    node.settle()
+    node.withdraw("t2")
+    node.pass_time(1)
+    assert bool(node.of(effects.WaitUntilQuiet)) == is_drained
+
+
+def test_task_with_an_address_listens_only_on_host_ports(node):
+    spec = api.ServiceSpec()
+    spec.endpoint.ports.add(target_port=80, published_port=8080)
+    spec.endpoint.ports.add(target_port=80, published_port=81, publish_mode=api.PUBLISH_MODE_HOST)
+    node.assign("t2", spec, addresses=on_front("10.0.1.12"))
+    node.settle()
+    assert [port.host_port for port in node.open_ports["t2"]] == [81]
+
+
+def test_restarted_agent_only_adopts_until_it_has_its_router(node):
+    node.assign("ready", desired=api.TASK_STATE_READY)
+    node.assign("web", api.ServiceSpec(endpoint={"ports": [{"target_port": 80}]}))
+    node.pass_time(1)
+    node.crash()
+    node.want("ready", api.TASK_STATE_RUNNING)
+    node.held = {effects.ReadRouter}
+    node.start()
+    node.settle()
+    assert (node.waits, list(node.open_ports)) == ({"t1", "web"}, [])
+    node.release(effects.ReadRouter)
+    assert (node.waits, list(node.open_ports)) == ({"t1", "web", "ready"}, ["web"])

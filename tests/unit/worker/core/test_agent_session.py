@@ -268,3 +268,55 @@ def test_nothing_is_sent_after_deregistering(world):
     world.pass_time(10)
     assert kinds(world)[-1] == "goodbye"
     assert len(world.of(effects.Connect)) == 1
+
+
+def test_changes_of_the_machine_reach_the_manager(world):
+    fault = api.PortFault(message="port 80 is in use")
+    world.give(events.PortFaultsChanged([fault]))
+    assert list(world.description().port_faults) == [fault]
+    world.give(events.RoutesChanged(["10.8.0.0/16"]))
+    assert world.description().routes == ["10.8.0.0/16"]
+    world.give(events.DataPathChanged(api.DataPath(mtu=1400)))
+    assert world.description() == api.NodeDescription(
+        hostname="host1", port_faults=[fault], routes=["10.8.0.0/16"], data_path={"mtu": 1400}
+    )
+
+
+def test_hello_carries_the_volume_marks_after_a_restart(world):
+    marks = api.VolumeMarks(marks=[{"name": "data", "abandoned": True}])
+    world.send_change(volume_marks=marks)
+    world.send_change()
+    world.settle()
+    world.crash()
+    world.start()
+    assert world.of(effects.Send)[-1].message.hello.volume_marks == marks
+
+
+def test_image_duties_are_passed_on(world):
+    world.receive(image_duties=api.ImageDuties(keep=["a"], forget=["b"]))
+    assert world.of(effects.KeepImages) == [effects.KeepImages(["a"], ["b"], [])]
+
+
+def test_new_session_repeats_only_unconfirmed_statuses(world):
+    world.manager.acknowledges = False
+    for task_id in ("same", "later", "earlier", "withdrawn"):
+        world.assign(task_id)
+    world.pass_time(1)
+    world.withdraw("withdrawn")
+    updates = [
+        {"task_id": "same", "status": world.status("same")},
+        {"task_id": "later", "status": {"state": api.TASK_STATE_ORPHANED}},
+        {"task_id": "earlier", "status": {"state": api.TASK_STATE_RUNNING}},
+    ]
+    world.receive(acknowledged=api.StatusAck(updates=updates))
+    world.manager.reported.clear()
+    world.give(events.SessionClosed(world.manager.session, "reset"))
+    world.pass_time(1)
+    assert list(world.manager.reported) == ["earlier"]
+
+
+def test_huge_error_is_shortened_before_it_is_sent(world):
+    world.prepare_fails["t1"] = ("x" * 1_000_000, True)
+    world.assign("t1")
+    world.pass_time(1)
+    assert 0 < len(world.status("t1").err) < 10_000

@@ -81,6 +81,7 @@ def test_task_says_that_its_machine_restarted(world, exit_code):
     world.crash()
     world.exit("t1", exit_code)
     start_agent(world, "second")
+    assert world.status("t1").container.exit_code == (exit_code or 0)
     assert outcome(world) == (api.TASK_STATE_SHUTDOWN, "its machine restarted")
 
 
@@ -123,3 +124,25 @@ def test_created_container_is_replaced_after_a_power_cut(world):
     world.crash()
     start_agent(world, "second")
     assert outcome(world) == (api.TASK_STATE_SHUTDOWN, "its machine restarted")
+
+
+def test_container_that_a_boot_removed_is_no_failure(world):
+    start_task(world)
+    world.crash()
+    world.containers.clear()
+    start_agent(world, "second")
+    assert outcome(world) == (api.TASK_STATE_SHUTDOWN, "its machine restarted")
+
+
+def test_shutdown_waits_for_a_disk_that_works_again(world):
+    world.assign("t1")
+    world.answer(effects.Save, events.SaveFailed("the disk is full"))
+    world.pass_time(2)
+    world.send_info(heartbeat_period_ns=60 * 10**9)
+    world.held = {effects.Save}
+    world.give(events.ShutDown())
+    world.pass_time(10)
+    assert world.of(effects.Stop)
+    assert not world.of(effects.AllStopped)
+    world.release(effects.Save)
+    assert world.of(effects.AllStopped)

@@ -1,7 +1,7 @@
 """An agent checks again what the managers have checked, before it replaces a volume."""
 
 from swarm import api
-from swarm.worker.core import effects
+from swarm.worker.core import effects, events
 from swarm.worker.core.steps import Steps
 
 RECEIVE = api.VolumeStep(id="r", transfer_id="t", volumes=["data"], receive=api.ReceiveStep())
@@ -54,3 +54,79 @@ def test_backup_passes_each_gate_once_and_knows_its_own_pause() -> None:
 
     steps.end_step(api.StepResult(step_id="b"))
     assert [result.step_id for result in steps.results] == ["b"]
+
+
+ACTIONS = {
+    **{name: {name: {}} for name in ("back_up", "send", "copy")},
+    **{name: {name: {}} for name in ("install", "revert", "retire", "discard")},
+    **{f"last {name}": {name: {"is_last": True}} for name in ("send", "copy")},
+}
+NEED_QUIET = {"install", "revert", "retire", "discard", "last send", "last copy"}
+
+
+def send_steps(world, *steps: api.VolumeStep) -> None:
+    world.send_change(volume_steps=api.VolumeSteps(steps=steps))
+    world.settle()
+
+
+def find_waiting(world, volume: str) -> set[str]:
+    """Assign each kind of step for the volume, and return the kinds that don't start."""
+    steps = (api.VolumeStep(id=key, volumes=[volume], **ACTIONS[key]) for key in ACTIONS)
+    send_steps(world, *steps)
+    return set(ACTIONS) - {run.step.id for run in world.of(effects.RunStep)}
+
+
+def test_steps_wait_for_the_task_that_has_their_volume(world) -> None:
+    world.declares_volume = True
+    world.assign("db")
+    world.assign("other")
+    world.settle()
+    assert find_waiting(world, "db") == NEED_QUIET
+    world.exit("db", 0)
+    assert find_waiting(world, "db") == {"discard"}
+    world.withdraw("db")
+    assert not find_waiting(world, "db")
+
+
+def test_steps_wait_for_containers_that_the_agent_forgot(world) -> None:
+    world.assign("forgotten")
+    world.settle()
+    world.crash()
+    world.rows.clear()
+    world.manager.tasks.clear()
+    world.held = {effects.ListRuntime, effects.Stop}
+    world.start()
+    world.settle()
+    assert find_waiting(world, "db") == set(ACTIONS)
+    world.release(effects.ListRuntime)
+    assert find_waiting(world, "db") >= NEED_QUIET - {"discard"}
+    world.release(effects.Stop)
+    assert not find_waiting(world, "db")
+
+
+def test_data_is_replaced_only_after_the_order_is_saved(world) -> None:
+    world.held = {effects.Save}
+    assert find_waiting(world, "db") == {"install", "revert"}
+    world.answer(effects.Save, events.SaveFailed("the disk is full"))
+    assert find_waiting(world, "db") == {"install", "revert"}
+
+
+def test_step_runs_once_and_reports_until_it_is_withdrawn(world) -> None:
+    step, result = api.VolumeStep(id="b", back_up={}), api.StepResult(step_id="b", error="timeout")
+    send_steps(world, step)
+    world.assign("unrelated")
+    world.give(events.StepWaits("b", api.BackupGate(stage=api.BACKUP_STAGE_PAUSE)))
+    assert [one.step_id for one in world.description().step_results] == ["b.gate"]
+    world.give(events.StepEnded(result))
+    send_steps(world, step)
+    assert list(world.description().step_results) == [result]
+    assert len(world.of(effects.RunStep)) == 1
+    send_steps(world)
+    assert not world.description().step_results
+
+
+def test_backup_without_a_pause_is_not_paused_together(world) -> None:
+    gate = api.BackupGate(stage=api.BACKUP_STAGE_RESUME)
+    send_steps(world, api.VolumeStep(id="b", back_up={"gate": gate}))
+    world.give(events.StepWaits("b", gate))
+    assert not world.of(effects.ContinueStep)[0].is_together

@@ -15,6 +15,7 @@ from swarm.worker.core.run import (
 from swarm.worker.runtime.port import Port, RuntimeRefused
 
 NODE = NodeFacts("node1", "host1", "x86_64", "linux")
+NAMED_VOLUME = {"type": api.MOUNT_TYPE_VOLUME, "source": "data", "target": "/data"}
 
 
 def a_task(**fields) -> api.Task:
@@ -240,6 +241,10 @@ def test_anonymous_volumes_belong_to_a_slot_except_in_jobs(mode: str, slot: int 
             api.ContainerSpec(mounts=[api.Mount(source="{{.Service.Name}}", target="/a")]),
             "invalid bind mount source 'web': it must be an absolute path on the node",
         ),
+        (
+            api.ContainerSpec(mounts=[NAMED_VOLUME | {"volume_subpath": '{{".."}}/other'}]),
+            "invalid subpath '../other': it must be a relative path in the volume",
+        ),
     ],
 )
 def test_template_with_an_invalid_result_is_rejected(container, error):
@@ -281,3 +286,14 @@ def test_deployer_only_lowers_limits_on_processes_and_logs(confined, wanted, exp
     run = task_run(api.Task(id="t1"), spec, NodeFacts("n1"))
     options = run.log_driver.options
     assert (run.choose_pids_limit(100), options["max-size"], options["max-file"]) == expected
+
+
+def test_deployer_without_log_options_gets_the_defaults():
+    assert not task_run(a_task(), api.ServiceSpec(confined=True), NODE).log_driver.options
+
+
+def test_runtime_learns_which_volumes_must_exist():
+    volumes = [{"name": "old", "must_exist": True}, {"name": "anonymous", "service_id": "s1"}]
+    run = task_run(a_task(volumes=volumes), api.ServiceSpec(), NODE)
+    assert run.required_volumes == ("old",)
+    assert [volume.name for volume in run.anonymous_volumes] == ["anonymous"]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
+from swarm.model.containers import new_container_spec
+from swarm.model.limits import VOLUME_TARGET_MAX
 from swarm.worker.core import effects, events
 from swarm.worker.runtime.port import HealthStatus
 
@@ -22,6 +24,7 @@ def test_started_task_reports_running(world):
     assert status.message == "started"
     assert status.container.container_id == "c-t1"
     assert status.container.pid == 4711
+    assert not status.container.health
     assert world.containers["t1"].starts == 1
 
 
@@ -305,31 +308,152 @@ def test_a_host_port_that_is_taken_fails_the_task(world):
     assert world.containers["t1"].exit is not None
 
 
-def test_failed_stop_and_remove_are_retried(world):
+@pytest.mark.parametrize(
+    ("kind", "failure", "cause"),
+    [
+        (effects.Wait, events.WaitFailed, "start"),
+        (effects.WatchHealth, events.HealthFailed, "start"),
+        (effects.Stop, events.StopFailed, "user"),
+        (effects.Stop, events.StopFailed, "removal"),
+        (effects.Remove, events.RemoveFailed, "removal"),
+    ],
+)
+def test_failed_call_is_repeated_after_a_growing_pause(world, kind, failure, cause):
+    world.held = {kind}
     world.assign("t1")
-    world.pass_time(1)
-    world.held = {effects.Stop, effects.Remove}
+    world.settle()
+    if cause == "user":
+        ask_to_stop(world, api.TASK_STATE_SHUTDOWN, grace_ns=1)
+    elif cause == "removal":
+        world.withdraw("t1")
+    world.settle()
+    for calls, pause_s in enumerate((1, 2, 4), 1):
+        world.answer(kind, failure("t1", "no engine"))
+        world.pass_time(pause_s - 0.125)
+        assert len(world.of(kind)) == len(world.of(effects.Warn)) == calls
+        world.pass_time(0.125)
     world.withdraw("t1")
-    world.pass_time(0)
-    world.pending.clear()
-    world.give(events.StopFailed("t1", "the engine does not answer"))
-    world.pass_time(2)
-    assert len(world.of(effects.Stop)) == 2
-    world.release(effects.Stop)
-    world.pending.clear()
-    world.give(events.RemoveFailed("t1", "the engine does not answer"))
-    world.pass_time(2)
-    world.release(effects.Remove)
-    assert "t1" not in world.containers
-    assert "t1" not in world.core.tasks
+    world.release(kind)
+    assert not world.containers
+    assert not world.core.tasks
 
 
-def test_failed_wait_is_retried(world):
+@pytest.mark.parametrize(
+    ("kind", "failure"),
+    [(effects.Prepare, events.PrepareFailed), (effects.Start, events.StartFailed)],
+)
+@pytest.mark.parametrize(
+    ("refused", "desired", "state"),
+    [
+        (False, api.TASK_STATE_RUNNING, api.TASK_STATE_FAILED),
+        (True, api.TASK_STATE_RUNNING, api.TASK_STATE_REJECTED),
+        (False, api.TASK_STATE_SHUTDOWN, api.TASK_STATE_SHUTDOWN),
+    ],
+)
+def test_startup_error_counts_unless_task_was_stopped(
+    world, kind, failure, refused, desired, state
+):
+    world.held = {kind}
     world.assign("t1")
+    world.settle()
+    world.want("t1", desired)
+    world.answer(kind, failure("t1", "no", refused))
     world.pass_time(1)
-    world.waits.clear()
-    world.give(events.WaitFailed("t1", "connection reset"))
-    world.pass_time(2)
-    world.exit("t1", 0)
+    assert world.status("t1").state == state
+    assert world.status("t1").never_started == (kind is effects.Prepare)
+    world.withdraw("t1")
+    world.settle()
+    assert not world.core.tasks
+
+
+@pytest.mark.parametrize("kind", [effects.Save, effects.FindOutsideWriters])
+def test_task_stopped_just_before_its_start_never_runs(world, kind):
+    world.declares_volume = True
+    world.assign("t1", desired=api.TASK_STATE_READY)
+    world.settle()
+    world.held = {kind}
+    world.want("t1", api.TASK_STATE_RUNNING)
+    world.settle()
+    world.want("t1", api.TASK_STATE_SHUTDOWN)
+    world.release(kind)
+    assert not world.of(effects.Start)
+
+
+def test_stopping_task_fails_neither_for_health_nor_ports(world):
+    world.held = {effects.OpenPorts}
+    world.assign("t1", published())
+    world.settle()
+    world.want("t1", api.TASK_STATE_SHUTDOWN)
+    world.report_health("t1", HealthStatus.UNHEALTHY)
+    world.answer(effects.OpenPorts, events.PortsFailed("t1", "in use"))
     world.pass_time(1)
-    assert world.status("t1").state == api.TASK_STATE_COMPLETE
+    assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
+
+
+def test_exit_code_is_kept_if_the_stop_returns_first(world):
+    world.assign("t1", new_container_spec())
+    world.settle()
+    world.want("t1", api.TASK_STATE_SHUTDOWN)
+    world.answer(effects.Stop, events.Stopped("t1"))
+    world.exit("t1", 3, finished_at_ns=77)
+    world.pass_time(1)
+    status = world.status("t1")
+    assert status.state == api.TASK_STATE_SHUTDOWN
+    assert (status.container.exit_code, status.timestamp_ns) == (3, 77)
+    assert not world.core.tasks["t1"].running
+
+
+def test_users_grace_period_lasts_until_the_task_is_removed(world):
+    world.assign("t1")
+    world.settle()
+    world.held = {effects.Stop}
+    assert ask_to_stop(world, api.TASK_STATE_SHUTDOWN, grace_ns=90 * 10**9) == [("", 90)]
+    world.withdraw("t1")
+    assert world.of(effects.Stop)[-1].grace_s == 10
+
+
+def test_standalone_container_reports_each_health_change(world):
+    world.health["t1"] = HealthStatus.STARTING
+    world.assign("t1", new_container_spec())
+    world.pass_time(1)
+    status = world.status("t1")
+    assert status.container.health == "starting"
+    world.report_health("t1", HealthStatus.STARTING)
+    world.pass_time(1)
+    assert world.status("t1") == status
+
+
+def test_status_says_where_anonymous_volumes_are_mounted(world):
+    world.held = {effects.Prepare}
+    world.assign("t1", desired=api.TASK_STATE_READY)
+    world.settle()
+    longest = "/" * VOLUME_TARGET_MAX
+    targets = {"named": "/data", "fits": longest, "too-long": longest + "x"}
+    volumes = [api.NodeVolume(name=name, service_id="s" * (name != "named")) for name in targets]
+    world.answer(effects.Prepare, events.Prepared("t1", volumes, targets=targets))
+    world.pass_time(1)
+    assert world.status("t1").targets == {"fits": longest}
+
+
+@pytest.mark.parametrize("confined", [True, False])
+@pytest.mark.parametrize("runtime", ["process", "oci"])
+def test_deployers_task_never_runs_as_a_plain_process(world, runtime, confined):
+    world.give(events.Described(api.NodeDescription(engine={"runtime": runtime})))
+    world.assign("t1", api.ServiceSpec(confined=confined))
+    world.settle()
+    assert (not world.containers) == (confined and runtime == "process")
+
+
+def test_revoked_host_access_stops_only_new_starts(world):
+    world.give(events.Described(api.NodeDescription(engine={"allowed": ["host-network"]})))
+    spec = api.ServiceSpec(task={"networks": [{"network_id": "host"}]})
+    world.assign("running", spec)
+    world.assign("created", spec, api.TASK_STATE_READY)
+    world.pass_time(1)
+    world.crash()
+    world.want("created", api.TASK_STATE_RUNNING)
+    world.start()
+    world.pass_time(1)
+    assert world.status("running").state == api.TASK_STATE_RUNNING
+    assert world.status("created").state == api.TASK_STATE_REJECTED
+    assert not world.containers["created"].starts
