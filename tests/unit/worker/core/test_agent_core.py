@@ -67,6 +67,7 @@ def test_exit_while_agent_was_down_is_reported(world):
     assert world.status("t1").state == api.TASK_STATE_COMPLETE
     assert world.status("t2").err == "task: non-zero exit (3)"
     assert world.status("t2").container.exit_code == 3
+    assert world.status("t2").container.container_id == "c-t2"
     assert len(world.of(effects.Start)) == 2
 
 
@@ -406,6 +407,7 @@ def test_early_attach_happens_once_at_task_start(world):
 def test_cancelled_attach_request_is_dropped(world):
     ask_for(world, "t1", "a1")
     ask_for(world, "t1", "a2")
+    ask_for(world, "other", "a3")
     world.receive(detach="a1")
     world.assign("t1")
     world.pass_time(1)
@@ -544,3 +546,26 @@ def test_waiting_clients_end_with_their_session(world):
     world.give(events.SessionClosed(world.manager.session, "reset"))
     world.release(effects.Start)
     assert not world.of(effects.Attach | effects.ReadLogs)
+
+
+def test_extended_subscription_reads_each_log_once(world):
+    for task_ids in (["t1"], ["t1", "t2"]):
+        world.assign(task_ids[-1])
+        subscribe(world, *task_ids, follow=True)
+    assert [read.task_id for read in world.of(effects.ReadLogs)] == ["t1", "t2"]
+    world.give(events.LogsEnded("sub", "t1", "damaged"), events.LogsEnded("sub", "t2"))
+    world.settle()
+    assert [end.error for end in log_ends(world)] == ["damaged"]
+
+
+def test_only_clients_that_still_follow_get_a_later_log(world):
+    world.assign("t1")
+    for key, follow in (("stays", True), ("leaves", True), ("once", False)):
+        world.receive(
+            log_subscription={"id": key, "task_ids": ["t1"], "options": {"follow": follow}}
+        )
+    world.receive(log_unsubscribe="leaves")
+    world.receive(log_unsubscribe="unknown")
+    world.give(events.LogsEnded("unknown", "t1"))
+    world.settle()
+    assert [read.subscription_id for read in world.of(effects.ReadLogs)] == ["stays"]

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from ipaddress import ip_interface
 
 import pytest
 
 from swarm import api
+from swarm.model.networks import LOCAL_SUBNET
 from swarm.model.scale import Scale
 from swarm.worker.core import effects, events
+from swarm.worker.core.conditions import STEADY_S
 from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
 from swarm.worker.core.network.routes import compute_rank
 from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
-from swarm.worker.runtime.port import HealthStatus, TaskNetwork
+from swarm.worker.runtime.port import Exit, HealthStatus, TaskNetwork
 
 HERE, THERE = "10.0.1.11", "10.0.1.22"
 
@@ -312,6 +315,37 @@ def test_orphaned_facts_are_removed_once_a_manager_answers(node) -> None:
     assert not list_elements(node, "leaving")
 
 
+@pytest.mark.parametrize(
+    "event",
+    [
+        events.RouterDisturbed(),
+        events.PeersSilent({2, 99}),
+        events.PortsReserved(frozenset(), frozenset()),
+        events.BuildStarted("build"),
+        events.Exited("t1", Exit(1, 0)),
+        events.ShutDown(),
+    ],
+)
+def test_urgent_change_does_not_wait_for_a_manager(node, event) -> None:
+    node.kernel.add(unknown := Element("leaving", ("10.0.1.99",)))
+    restart_agent(node, manager_up=False)
+    node.give(events.PeersSilent(set()))
+    node.settle()
+    assert unknown in node.kernel
+    node.held = {effects.Stop}
+    node.give(event)
+    node.pass_time(1)
+    assert unknown not in node.kernel
+
+
+def test_agent_without_a_database_never_empties_the_router(node) -> None:
+    node.rows.clear()
+    restart_agent(node, manager_up=False)
+    node.give(events.RouterDisturbed())
+    node.pass_time(1)
+    assert not node.of(effects.ChangeRouter)
+
+
 def test_damage_is_repaired_on_notice_and_periodically(node) -> None:
     before, node.kernel = node.kernel, set()
     node.give(events.RouterDisturbed())
@@ -384,6 +418,7 @@ def test_task_with_an_address_listens_only_on_host_ports(node):
     node.assign("t2", spec, addresses=on_front("10.0.1.12"))
     node.settle()
     assert [port.host_port for port in node.open_ports["t2"]] == [81]
+    assert Element("published", ("tcp", 8080)) not in node.kernel
 
 
 def test_restarted_agent_only_adopts_until_it_has_its_router(node):
@@ -398,3 +433,72 @@ def test_restarted_agent_only_adopts_until_it_has_its_router(node):
     assert (node.waits, list(node.open_ports)) == ({"t1", "web"}, [])
     node.release(effects.ReadRouter)
     assert (node.waits, list(node.open_ports)) == ({"t1", "web", "ready"}, ["web"])
+
+
+def test_build_is_isolated_before_it_continues(node):
+    node.give(events.BuildStarted("build"))
+    assert not node.of(effects.ResumeBuild)
+    node.settle()
+    network = node.of(effects.ResumeBuild)[0].network
+    address = ip_interface(network.address)
+    assert (str(address.network), network.gateway) == (LOCAL_SUBNET, str(address.network[1]))
+    assert list_elements(node, "builds") == [Element("builds", (str(address.ip),))]
+    assert (LOCAL_SUBNET,) in [each.key for each in list_elements(node, "nets")]
+    node.give(events.BuildEnded("build"))
+    node.settle()
+    assert not list_elements(node, "builds")
+    assert [len(each.asker.addresses) for each in node.of(effects.SetLocalTask)] == [1, 0]
+
+
+def test_task_on_the_network_none_gets_no_link(node):
+    node.assign("t2", api.ServiceSpec(task={"networks": [{"network_id": "none"}]}))
+    node.settle()
+    assert node.of(effects.Prepare)[0].run.networks == ()
+
+
+def test_task_can_be_withdrawn_while_it_waits_for_links(node):
+    node.assign("t2")
+    node.withdraw("t2")
+    node.settle()
+    assert len(list_elements(node, "own")) == 1
+
+
+def test_late_exit_does_not_block_a_reused_address(node):
+    node.held = {effects.Stop}
+    node.assign("t2", addresses=on_front(HERE))
+    node.withdraw("t1")
+    node.pass_time(1)
+    node.release(effects.Stop)
+    assert not list_elements(node, "leaving")
+
+
+def test_flows_of_a_removed_task_are_forgotten(node):
+    publish_tasks(node, HERE)
+    assert node.of(effects.ForgetConnections) == [effects.ForgetConnections([THERE], [], (THERE,))]
+
+
+def test_router_keeps_the_clusters_port_after_a_restart(node):
+    node.send_change(data_path_port=7777)
+    node.send_change()
+    node.settle()
+    assert node.of(effects.ReadRouter) == [effects.ReadRouter(1, 7777)]
+    restart_agent(node, manager_up=False)
+    assert node.of(effects.ReadRouter) == [effects.ReadRouter(1, 7777)]
+
+
+def test_node_reports_only_the_problems_that_it_has(node):
+    def measure(free_memory: int = 100, runtime_error: str = "") -> list[str]:
+        for _ in range(2):
+            node.pass_time(STEADY_S + 1)
+            node.give(events.MachineMeasured([], events.Supply(free_memory, 100)))
+            node.give(events.RuntimeChecked(runtime_error))
+            node.receive(sent_at_ns=node.now_ns)
+        return [api.ConditionKind.Name(each.kind) for each in node.description().conditions]
+
+    assert measure(4, "no engine") == ["CONDITION_KIND_MEMORY", "CONDITION_KIND_RUNTIME"]
+    assert measure(6) == ["CONDITION_KIND_MEMORY"]
+    node.give(events.PeersSilent({2}))
+    assert measure(7) == ["CONDITION_KIND_NETWORK"]
+    node.kernel_rejects = lambda _: True
+    node.give(events.PeersSilent(set()))
+    assert measure(5) == ["CONDITION_KIND_NETWORK"]

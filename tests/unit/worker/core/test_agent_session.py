@@ -134,7 +134,7 @@ def test_the_manager_that_was_lost_is_tried_last(new_world):
         world = new_world(seed)
         world.managers = ("m1:1", "m2:1", "m3:1")
         world.start()
-        world.assign("t1")
+        world.settle()
         lost = world.of(effects.Connect)[-1].address
         world.manager_up = False
         before = len(world.of(effects.Connect))
@@ -225,6 +225,7 @@ def test_other_roots_are_reported_until_the_node_has_them(world):
 def test_managers_are_remembered(world):
     world.managers = ("m5:1", "m6:1")
     world.send_info()
+    assert world.core.managers == ["m1:2378", "m5:1", "m6:1"]
     world.settle()
     world.crash()
     world.managers = ()
@@ -265,6 +266,7 @@ def test_description_changed_while_connecting_is_sent(new_world):
 
 def test_nothing_is_sent_after_deregistering(world):
     world.give(events.Deregister(), events.ManagersGiven(("m1:2378",)))
+    world.give(events.CertificateRenewed(api.NODE_ROLE_WORKER))
     world.pass_time(10)
     assert kinds(world)[-1] == "goodbye"
     assert len(world.of(effects.Connect)) == 1
@@ -320,3 +322,52 @@ def test_huge_error_is_shortened_before_it_is_sent(world):
     world.assign("t1")
     world.pass_time(1)
     assert 0 < len(world.status("t1").err) < 10_000
+
+
+def test_late_events_of_an_old_session_are_ignored(world):
+    old = world.manager.session
+    world.give(events.SessionClosed(old, "reset"))
+    world.pass_time(1)
+    assert len(world.of(effects.SessionUp)) == 2
+    world.done.clear()
+    world.give(events.Received(old, api.ManagerMessage(info={})), events.SessionClosed(old, ""))
+    assert not world.done
+
+
+def test_renewal_ends_the_pause_between_two_sessions(world):
+    world.give(events.SessionClosed(world.manager.session, "the certificate has expired"))
+    world.give(events.CertificateRenewed(api.NODE_ROLE_WORKER))
+    assert len(world.of(effects.Connect)) == 2
+    assert not world.core.connected
+
+
+def test_session_must_begin_with_all_assignments(new_world):
+    world = new_world(1)
+    world.send_complete = world.send_change
+    world.start()
+    world.settle()
+    assert "incomplete" in world.of(effects.SessionDown)[0].reason
+
+
+def test_role_change_is_repeated_until_the_renewal(world):
+    world.pass_time(2)
+    world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
+    world.pass_time(15)
+    assert world.of(effects.RoleChanged) == [effects.RoleChanged(api.NODE_ROLE_MANAGER)] * 2
+
+
+def test_restart_waits_until_the_managers_have_stored_it(world):
+    restarting = api.Node(status={"state": api.NODE_STATE_RESTARTING})
+    world.send_info(node=restarting)
+    world.give(events.AnnounceRestart())
+    assert world.of(effects.Send)[-1].message.restarting
+    world.send_info()
+    assert not world.of(effects.RestartAnnounced)
+    world.send_info(node=restarting)
+    assert world.of(effects.RestartAnnounced)
+
+
+def test_status_does_not_wait_for_a_heartbeat(world):
+    world.assign("t1")
+    world.pass_time(world.config.session.status_batch_s)
+    assert world.states("t1") == [api.TASK_STATE_PREPARING, api.TASK_STATE_RUNNING]

@@ -97,3 +97,28 @@ def test_image_of_a_former_cluster_goes_only_with_prune_all() -> None:
     assert former not in cleanup.choose_images(images, {OLD, "web:1", "sha256:config"}, ())
     assert cleanup.choose_engine_leftovers(images, pulled=False) == []
     assert cleanup.choose_engine_leftovers(images, pulled=True) == images
+
+
+def test_containers_and_volumes_count_for_their_stacks(world) -> None:
+    world.declares_volume = True
+    for task_id in ("discarded", "stopped", "running"):
+        run_task(world, task_id, ends=task_id != "running")
+    world.give(events.DiscardTasks(["discarded"]))
+    world.settle()
+    machines = world.core.tasks.values()
+    volumes = [
+        api.Volume(name="discarded", labels={STACK_LABEL: "blog"}),
+        api.Volume(name="stopped"),
+        api.Volume(name="mounted outside", in_use=True),
+    ]
+    sizes = dict.fromkeys([*(volume.name for volume in volumes), "foreign"], 1)
+    items = disk_items.container_items(machines, {"stopped": SMALL, "running": SMALL})
+    items += disk_items.volume_items(volumes, sizes, machines)
+    assert [(item.name, item.in_use, *item.stacks) for item in items] == [
+        ("web.1.stopped", False, "shop"),
+        ("web.1.running", True, "shop"),
+        ("discarded", False, "blog"),
+        ("stopped", True, "shop"),
+        ("mounted outside", True),
+        ("foreign", True),
+    ]

@@ -227,3 +227,52 @@ def test_manager_queries_back_off_during_a_long_fetch() -> None:
                 case _:
                     raise AssertionError(effect)
     assert asked == [0, 1, 3, 7, 15, 23, 31, 39, 47, 55, 61, 62, 64, 68]
+
+
+def begin_fetch(*others: str) -> tuple[Fetch, list[core.Effect]]:
+    """Start to fetch BLOB from the node "first". A manager's answer is still outstanding."""
+    fetch = Fetch("n0", [BLOB], random.Random(1))
+    fetch.handle(core.Begin(), 0)
+    for name in others:
+        fetch.handle(core.PeerHas(name, []), 0)
+    watch, *asks = fetch.handle(core.PeerHas("first", ALL[:PIECES]), 0)
+    assert (watch, len(asks)) == (core.WatchPeer("first"), 2)
+    return fetch, asks
+
+
+def test_failed_pieces_are_requested_again_after_a_pause() -> None:
+    fetch, asks = begin_fetch()
+    for ask in asks:
+        assert not fetch.handle(core.Failed("first", ask.piece, "busy"), 0)
+    assert not fetch.handle(core.Tick(), 0.9)
+    assert fetch.next_wakeup() == 1
+    assert fetch.handle(core.Tick(), 1) == asks
+
+
+def test_lost_peer_must_list_its_pieces_again() -> None:
+    fetch, asks = begin_fetch()
+    fetch.handle(core.Failed("first", asks[0].piece, "reset"), 0)
+    fetch.handle(core.PeerLost("first", "reset"), 0)
+    assert fetch.handle(core.Tick(), 1) == [core.WatchPeer("first")]
+
+
+def test_fetch_fails_soon_if_its_only_peer_sent_wrong_data() -> None:
+    fetch, asks = begin_fetch()
+    assert not fetch.handle(core.Wrong("first", asks[0].piece), 0)
+    assert not fetch.handle(core.PeerLost("first", "reset"), 0)
+    assert not fetch.handle(core.Tick(), 9)
+    assert fetch.next_wakeup() == 10
+    assert fetch.handle(core.Tick(), 10) == [core.GiveUp("reset")]
+    assert (fetch.handle(core.Tick(), 11), fetch.next_wakeup()) == ([], None)
+
+
+def test_share_of_a_stalled_node_is_fetched_after_a_pause() -> None:
+    fetch, asks = begin_fetch("stalled")
+    arrived = 0
+    while asks:
+        asks += fetch.handle(core.Arrived("first", asks.pop().piece), 0.25)
+        arrived += 1
+    assert PIECES / 4 < arrived < PIECES * 3 / 4
+    assert not fetch.handle(core.Tick(), 0.5)
+    assert fetch.next_wakeup() == 0.75
+    assert len(fetch.handle(core.Tick(), 0.75)) == 2

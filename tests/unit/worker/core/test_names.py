@@ -197,3 +197,24 @@ def test_stalled_update_does_not_free_an_old_hostname() -> None:
     shop = build_service("shop_q", "proxy", 10, ("mq", READY), confined=True, first_hostname="new")
     assert resolve("mq", [shop]) == []
     assert resolve("mq", [shop], "shop_web")
+
+
+def test_only_the_own_stack_reserves_a_dropped_alias() -> None:
+    table, feed = build_table([SHOP_DB, build_service("wiki_db", "proxy", 5)])
+    wiki, blog = (Asker(key, build_links("proxy", 250), stack=key) for key in ("wiki", "blog"))
+    for asker in wiki, blog:
+        table.set_asker(asker)
+        assert table.resolve_name(asker, "db") == ["10.0.1.5"]
+    renamed = build_service("wiki_db", "proxy", 5)
+    renamed.services[0].networks[0].aliases[:] = ["pg"]
+    feed.send(renamed)
+    assert table.resolve_name(wiki, "db") is None
+    assert table.resolve_name(blog, "db") == ["10.0.1.10"]
+
+
+def test_task_finds_no_peers_in_another_stack() -> None:
+    hosts = {"shop_es": 10, "wiki_es": 20}
+    table, _ = build_table([build_service(key, "proxy", hosts[key], ("a", READY)) for key in hosts])
+    own = {("proxy", "es"): "10.0.1.250"}
+    asker = Asker("t", build_links("proxy", 250), stack="wiki", own_address_by_name=own)
+    assert table.resolve_name(asker, "es") == ["10.0.1.250", "10.0.1.21"]

@@ -133,8 +133,12 @@ def test_starting_namesake_is_the_last_resort_of_its_name(
     assert expect_tasks(1)[0] not in walk_to_port(plans)
 
 
-def test_encrypted_task_without_a_key_has_no_route() -> None:
-    routers = index_plans(make_plans(make_node(2, wireguard_key=b""), encrypted=True))
+@pytest.mark.parametrize(
+    "path", [{"wireguard_key": b""}, {"address": "fd00::2"}, {"lacks": "VXLAN"}]
+)
+def test_nodes_without_a_common_tunnel_have_no_route(path) -> None:
+    routers = index_plans(make_plans(make_node(2, **path), encrypted=True))
+    assert routers["n2"].find_route("10.0.1.1").device == "void"
     assert routers["n1"].find_route("10.0.1.2").device == "void"
     assert walk_from_task(routers, "n1", "10.0.1.1", "10.0.1.100") == expect_tasks(1)
 
@@ -400,3 +404,61 @@ def test_range_skips_a_port_of_the_machine() -> None:
     plan = plan_range((range(100, 200), ""))
     plan.set_machine_ports(frozenset({Published(api.PROTOCOL_TCP, 150)}))
     assert list_ranges(plan) == ["100-149", "151-199"]
+
+
+def list_keys(plan: Plan, name: str) -> set[facts.Fields]:
+    return {fact.key for fact in plan.facts if isinstance(fact, Element) and fact.map == name}
+
+
+@pytest.mark.parametrize("encrypted", [True, False])
+def test_encrypted_network_carries_no_clear_text(encrypted: bool) -> None:
+    plan = make_plans(encrypted=encrypted)["n1"]
+    assert (("10.0.1.0/24",) in list_keys(plan, "secret")) == encrypted
+    assert (not list_keys(plan, "published")) == encrypted
+
+
+def test_only_other_machines_may_send_vxlan_packets() -> None:
+    plan = FedPlan("n1")
+    plan.send(nodes=[make_node(n, address=f"fd00::{n}", machine=f"m{n % 2}") for n in (1, 2, 3)])
+    assert list_keys(plan, "machines6") == {("fd00::2",)}
+    assert Route("198.19.0.2/32", "198.19.0.2", "vx0", mtu=1430) in plan.facts
+
+
+@pytest.mark.parametrize("numbers", [range(80, 81), range(100, 200)])
+@pytest.mark.parametrize("host_ip", ["192.0.2.1", "127.0.0.1", "fd00::1"])
+def test_port_on_one_address_is_closed_on_all_others(numbers: range, host_ip: str) -> None:
+    plan = plan_range((numbers, host_ip))
+    routed = numbers if host_ip == "192.0.2.1" else ()
+    assert list_keys(plan, "published_at") == {("tcp", number, host_ip) for number in routed}
+    assert not list_keys(plan, "published")
+
+
+@pytest.mark.parametrize(("other_ip", "is_routed"), [("192.0.2.9", False), ("127.0.0.1", True)])
+def test_router_never_mixes_two_users_of_a_port_number(other_ip: str, is_routed: bool) -> None:
+    plan = plan_range((range(80, 81), "192.0.2.1"))
+    port = api.PortConfig(published_port=80, target_port=80, host_ip=other_ip)
+    plan.set_task("other", [make_link(9)], [port])
+    assert find_balanced(plan, "port_slots") == ({1, 2} if is_routed else set())
+
+
+def test_range_ends_at_a_shifted_port_or_another_protocol() -> None:
+    plan = make_plans()["n1"]
+    ports = [api.PortConfig(published_port=n, target_port=n) for n in range(100, 200)]
+    ports[0].target_port, ports[-1].protocol = 80, api.PROTOCOL_UDP
+    plan.set_task("t1", [make_link(1)], ports)
+    assert list_ranges(plan) == ["101-198"]
+
+
+def test_ports_lead_only_to_the_primary_address() -> None:
+    plan, web = make_plans()["n1"], make_web(1)
+    links = web.backends[0].addresses
+    links.add(network_id="net2", address="10.0.2.7/24")
+    plan.send(web)
+    plan.set_task("t1", links, [api.PortConfig(published_port=81, target_port=80)])
+    assert list_keys(plan, "published") == {("tcp", 81), ("tcp", 8080)}
+    assert find_balanced(plan, "port_slots") == {1}
+
+
+def test_service_without_tasks_has_no_entries() -> None:
+    plan = plan_large_web("n200", 0)
+    assert not list_keys(plan, "vips") | list_keys(plan, "ports")

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.model.containers import new_container_spec
 from swarm.model.limits import VOLUME_TARGET_MAX
 from swarm.worker.core import effects, events
-from swarm.worker.runtime.port import HealthStatus
+from swarm.worker.runtime.port import HealthStatus, Started
 
 
 def published(**fields):
@@ -430,9 +430,13 @@ def test_status_says_where_anonymous_volumes_are_mounted(world):
     longest = "/" * VOLUME_TARGET_MAX
     targets = {"named": "/data", "fits": longest, "too-long": longest + "x"}
     volumes = [api.NodeVolume(name=name, service_id="s" * (name != "named")) for name in targets]
-    world.answer(effects.Prepare, events.Prepared("t1", volumes, targets=targets))
+    world.answer(
+        effects.Prepare, events.Prepared("t1", volumes, targets=targets, found_paths=["/srv"])
+    )
     world.pass_time(1)
     assert world.status("t1").targets == {"fits": longest}
+    assert world.status("t1").found_paths == ["/srv"]
+    assert not world.status("t1").never_started
 
 
 @pytest.mark.parametrize("confined", [True, False])
@@ -457,3 +461,15 @@ def test_revoked_host_access_stops_only_new_starts(world):
     assert world.status("running").state == api.TASK_STATE_RUNNING
     assert world.status("created").state == api.TASK_STATE_REJECTED
     assert not world.containers["created"].starts
+
+
+@pytest.mark.parametrize(("command", "shown"), [([], ["redis"]), (["redis"], [])])
+def test_status_shows_only_the_images_part_of_the_command(world, command, shown):
+    world.held = {effects.Start}
+    world.assign("t1", api.ServiceSpec(task={"container": {"command": command, "args": ["pw"]}}))
+    world.settle()
+    world.answer(
+        effects.Start, events.TaskStarted("t1", Started("c", 1, 1, command=["redis", "pw"]))
+    )
+    world.pass_time(1)
+    assert world.status("t1").container.image_command == shown
