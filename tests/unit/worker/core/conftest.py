@@ -102,6 +102,7 @@ class World:
                     hostname="host1", volumes=self.volumes.values(), data_path=self.data_path
                 ),
                 address="10.0.0.1",
+                grpc_ports=[2382],
                 boot=self.boot,
             )
         )

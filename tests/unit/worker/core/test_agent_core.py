@@ -569,3 +569,13 @@ def test_only_clients_that_still_follow_get_a_later_log(world):
     world.give(events.LogsEnded("unknown", "t1"))
     world.settle()
     assert [read.subscription_id for read in world.of(effects.ReadLogs)] == ["stays"]
+
+
+def test_tasks_withdrawn_in_the_queue_leave_room(world):
+    for n in range(8):
+        world.assign(f"t{n}")
+    for n in reversed(range(8)):
+        world.withdraw(f"t{n}")
+    world.assign("new")
+    world.settle()
+    assert list(world.containers) == ["new"]

@@ -502,3 +502,34 @@ def test_node_reports_only_the_problems_that_it_has(node):
     node.kernel_rejects = lambda _: True
     node.give(events.PeersSilent(set()))
     assert measure(5) == ["CONDITION_KIND_NETWORK"]
+
+
+def test_grpc_ports_get_a_rate_limit(node):
+    assert Element("grpc_ports", (2382,)) in node.kernel
+
+
+def test_task_waits_while_the_router_cannot_be_read(node):
+    node._do_ReadRouter = lambda _: events.RouterFailed("no nft")
+    restart_agent(node, manager_up=True)
+    node.assign("t2")
+    node.pass_time(1)
+    assert len(node.of(effects.ReadRouter)) > 5
+    assert not node.of(effects.Prepare | effects.ChangeRouter)
+
+
+def test_large_service_forgets_the_flows_to_a_silent_node(node) -> None:
+    node.config = replace(node.config, scale=Scale(balanced_tasks_max=2))
+    restart_agent(node, manager_up=True)
+    publish_tasks(node, HERE, THERE, "10.0.1.33")
+    lost = find_balanced(node) - {HERE}
+    node.give(events.PeersSilent({2}))
+    node.settle()
+    assert set(node.of(effects.ForgetConnections)[-1].addresses) >= lost
+
+
+def test_new_network_that_overlaps_a_route_warns_once(node):
+    node.manager.networks.append(api.Network(id="n2", subnet="10.8.1.0/24"))
+    for _ in range(2):
+        node.give(events.RoutesChanged(["10.8.0.0/16"]))
+        node.send_complete()
+    assert len(node.of(effects.Warn)) == 1

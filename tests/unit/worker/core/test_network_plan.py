@@ -459,6 +459,9 @@ def test_ports_lead_only_to_the_primary_address() -> None:
     assert find_balanced(plan, "port_slots") == {1}
 
 
-def test_service_without_tasks_has_no_entries() -> None:
-    plan = plan_large_web("n200", 0)
+def test_service_without_usable_tasks_has_no_entries() -> None:
+    plan, web = make_plans()["n1"], make_web(2)
+    web.services[0].service_name = web.backends[0].hostname = "web"
+    web.backends[0].ready, web.backends[0].desired_state = False, api.TASK_STATE_SHUTDOWN
+    plan.send(web)
     assert not list_keys(plan, "vips") | list_keys(plan, "ports")

@@ -146,3 +146,16 @@ def test_shutdown_waits_for_a_disk_that_works_again(world):
     assert not world.of(effects.AllStopped)
     world.release(effects.Save)
     assert world.of(effects.AllStopped)
+
+
+def test_shutdown_waits_for_an_orphaned_container(world):
+    start_task(world)
+    world.crash()
+    world.rows.clear()
+    world.manager.tasks.clear()
+    world.held = {effects.Stop}
+    start_agent(world, "first")
+    world.give(events.ShutDown())
+    assert not world.of(effects.AllStopped)
+    world.release(effects.Stop)
+    assert world.of(effects.AllStopped)
