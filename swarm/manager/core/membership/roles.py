@@ -106,19 +106,19 @@ class Membership:
         decision = Decision()
         members = view.current_members()
         self._set_roles(view, members, decision)
-        unsettled = self._track_learners(members, status, now)
+        has_learners = self._track_learners(members, status, now)
         if self._waits_until is not None and now < self._waits_until:
             decision.again_at = self._waits_until
             return decision
         if not status.conf_state.voters_outgoing:
             check = _Check(view, members, status, now, now_ns, decision)
             for act in (self._remove_stale, self._promote_learner, self._remove_demoted):
-                unsettled = act(check) or unsettled
+                act(check)
                 if decision.raft is not None:
                     is_transfer = isinstance(decision.raft, TransferLeadership)
                     self._waits_until = now + (TRANSFER_S if is_transfer else REPEAT_S)
                     break
-        if unsettled or decision.raft is not None:
+        if has_learners or decision.raft is not None:
             decision.again_at = now + RECHECK_S
         return decision
 
@@ -142,7 +142,7 @@ class Membership:
         }
         return bool(learners)
 
-    def _remove_stale(self, check: _Check) -> bool:
+    def _remove_stale(self, check: _Check) -> None:
         """Remove an unresponsive learner, or a member whose node was deleted or has rejoined."""
         newest = {member.node_id: member.raft_id for member in check.members}
         for member in check.members:
@@ -160,10 +160,9 @@ class Membership:
                 ):
                     reason = f"it didn't answer for {LEARNER_TIMEOUT_S:g} s before it could vote"
                 if reason and self._try_remove(member, reason, check):
-                    return True
-        return False
+                    return
 
-    def _promote_learner(self, check: _Check) -> bool:
+    def _promote_learner(self, check: _Check) -> None:
         """Promote a learner to voter if it has caught up and its node should be a manager."""
         for member in check.members:
             node = check.view.node(member.node_id)
@@ -179,24 +178,17 @@ class Membership:
                         "it has caught up and can vote",
                         check.now_ns,
                     )
-                    return True
-        return False
+                    return
 
-    def _remove_demoted(self, check: _Check) -> bool:
-        """Remove one demoted manager from Raft, or return False if there are none.
-
-        Followers are removed before the leader.
-        """
-        waits = False
+    def _remove_demoted(self, check: _Check) -> None:
+        """Remove one demoted manager from Raft. Followers are removed before the leader."""
         for member in sorted(check.members, key=lambda member: member.raft_id == check.status.id):
             node = check.view.node(member.node_id)
             if node is None or node.spec.role == api.NODE_ROLE_MANAGER:
                 continue
-            waits = True
             with self._guard_member(member):
                 if self._try_remove(member, "its node was demoted", check):
-                    break
-        return waits
+                    return
 
     def _guard_member(self, member: api.Member) -> Guard:
         return self._quarantine.guard(api.TABLE_NODE, member.node_id)
@@ -222,6 +214,8 @@ class Membership:
         return True
 
     def _postpone_removal(self, member: api.Member, rest: Sequence[int], check: _Check) -> None:
+        # No change in the store shows that a manager can be reached again.
+        check.decision.again_at = check.now + RECHECK_S
         since = self._held_since.setdefault(member.raft_id, check.now)
         if check.now < since + HELD_BACK_NOTICE_S:
             return

@@ -235,3 +235,15 @@ def test_no_change_is_made_in_a_joint_configuration(group):
     status = group.status()
     status.conf_state.voters_outgoing.extend([1, 2, 3])
     assert group.membership.decide(group, status, 0.0, 0).raft is None
+
+
+def test_postponed_removal_of_a_removed_node_is_retried(group):
+    """Raft marks all peers as inactive for a moment after each election timeout."""
+    del group.rows["m3"]
+    group.away = {2, 3}
+    decision = group.decide()
+    assert (decision.raft, decision.again_at) == (None, 1.0)
+    group.away = {3}
+    group.step()
+    assert group.rest() == ["m1", "m2"]
+    assert group.decide().again_at is None
