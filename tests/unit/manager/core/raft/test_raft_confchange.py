@@ -18,7 +18,9 @@ from swarm.api import (
     ConfState,
 )
 from swarm.manager.core.raft.confchange import Changer, restore
-from swarm.manager.core.raft.tracker import ProgressTracker
+from swarm.manager.core.raft.progress import Progress
+from swarm.manager.core.raft.quorum import JointConfig
+from swarm.manager.core.raft.tracker import ProgressTracker, TrackerConfig
 
 KINDS = {
     "v": CONF_CHANGE_ADD_NODE,
@@ -279,3 +281,22 @@ def test_joint_change_equals_a_series_of_simple_changes(start, words):
     joint.leave()
     assert joint.tracker.config == one_by_one.tracker.config
     assert set(joint.tracker.progress) == set(one_by_one.tracker.progress)
+
+
+@pytest.mark.parametrize(
+    ("incoming", "outgoing", "fields", "error"),
+    [
+        ({1, 9}, (), {}, "no progress for 9"),
+        ({1}, {1}, {"learners_next": {2}}, "not in the outgoing voters"),
+        ({1}, {3}, {"learners_next": {3}}, "already marked as learner"),
+        ({1}, {3}, {"learners": {3}}, "in learners and in the outgoing"),
+        ({3}, (), {"learners": {3}}, "in learners and in the incoming"),
+        ({1}, (), {"learners": {2}}, "not marked as learner"),
+        ({1}, (), {"auto_leave": True}, "not joint"),
+    ],
+)
+def test_corrupt_configuration_is_never_changed(incoming, outgoing, fields, error):
+    config = TrackerConfig(JointConfig(incoming, outgoing), **fields)
+    tracker = ProgressTracker(config, {node: Progress(is_learner=node == 3) for node in (1, 2, 3)})
+    with pytest.raises(ValueError, match=error):
+        Changer(tracker, 10).simple(changes("v4"))
