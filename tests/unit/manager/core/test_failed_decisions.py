@@ -7,13 +7,12 @@ import pytest
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import Consensus, storage_from
+from swarm.manager.core.consensus import Consensus
 from swarm.manager.core.proposer import Proposer
 from swarm.manager.core.reconciler import Reconciler
-from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.store.objects import wrap
+from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import service
+from tests.support.manager_cores import new_core
 
 
 def fail(*_: object) -> None:
@@ -24,16 +23,8 @@ class Leader:
     """A single manager whose disk writes finish instantly."""
 
     def __init__(self) -> None:
-        rng = random.Random(1)
-        self.ids = RandomIds(rng.getrandbits)
-        store = Store()
-        cluster = api.Change(create=wrap(api.Cluster(id="c")))
-        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=[cluster])]))
-        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
-        storage = storage_from(snapshot, api.HardState(term=1, commit=1), [])
-        self.core = ManagerCore(
-            raft_id=1, storage=storage, store=store, rng=rng, ids=self.ids, nonce=b"12345678"
-        )
+        self.ids = RandomIds(random.Random(0).getrandbits)
+        self.core = new_core(api.Cluster(id="c"))
         self.now = 1.0
         self.turn(ev.Tick())
         assert self.core.is_leader_ready

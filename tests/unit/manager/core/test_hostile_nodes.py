@@ -10,12 +10,12 @@ import pytest
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import Timing, storage_from
-from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.consensus import Timing
+from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import service
 from swarm.model.limits import ENTRY_BYTES_MAX, TIME_NS_MAX
+from tests.support.manager_cores import new_core
 
 NOW_NS = 1_800_000_000 * 10**9
 WORKER = "w"
@@ -28,24 +28,10 @@ class Leader:
     """A single manager with one connected worker."""
 
     def __init__(self, timing: Timing | None = None) -> None:
-        rng = random.Random(1)
-        self.ids = RandomIds(rng.getrandbits)
-        store = Store()
+        self.ids = RandomIds(random.Random(0).getrandbits)
         worker = api.Node(id=WORKER)
         worker.status.state = api.NODE_STATE_READY
-        rows = [api.Cluster(id="c"), worker, api.Node(id=ELSEWHERE)]
-        changes = [api.Change(create=wrap(row)) for row in rows]
-        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
-        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
-        self.core = ManagerCore(
-            raft_id=1,
-            storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
-            store=store,
-            rng=rng,
-            ids=self.ids,
-            nonce=b"12345678",
-            timing=timing,
-        )
+        self.core = new_core(api.Cluster(id="c"), worker, api.Node(id=ELSEWHERE), timing=timing)
         self.now = 1.0
         self.log_bytes = 0
         self.largest_entry = 0

@@ -1,36 +1,14 @@
 """Membership changes are sent immediately instead of waiting for the next tick."""
 
-import random
-
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import storage_from
-from swarm.manager.core.state_machine import TICK_S, ManagerCore
-from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.store.objects import wrap
-
-
-def manager_node(node_id: str) -> api.Node:
-    node = api.Node(id=node_id, role=api.NODE_ROLE_MANAGER)
-    node.spec.role = api.NODE_ROLE_MANAGER
-    return node
+from swarm.manager.core.state_machine import TICK_S
+from tests.support.manager_cores import manager_node, new_core
 
 
 def test_silent_learner_is_removed_without_extra_delay() -> None:
-    rng, store = random.Random(1), Store()
-    rows = [api.Cluster(id="c"), manager_node("joiner")]
-    changes = [api.Change(create=wrap(row)) for row in rows]
-    store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
-    snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
-    core = ManagerCore(
-        raft_id=1,
-        storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
-        store=store,
-        rng=rng,
-        ids=RandomIds(rng.getrandbits),
-        nonce=b"12345678",
-    )
+    core = new_core(api.Cluster(id="c"), manager_node("joiner"))
     events: list[ev.Event] = [ev.Tick()]
     now, left_over = 1.0, 0
 

@@ -1,14 +1,12 @@
 """A manager whose disk is full does not lead while another one can."""
 
-import random
-
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import Timing, storage_from
-from swarm.manager.core.state_machine import TICK_S, ManagerCore
-from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.consensus import Timing
+from swarm.manager.core.state_machine import TICK_S
 from swarm.manager.core.store.objects import deletion_of, wrap
+from tests.support.manager_cores import new_core
 
 ANSWERS = {
     api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP,
@@ -22,19 +20,7 @@ class OneOfThree:
     """One of three managers, with simulated peers that accept all its messages."""
 
     def __init__(self) -> None:
-        rng = random.Random(1)
-        store = Store()
-        cluster = api.Change(create=wrap(api.Cluster(id="c")))
-        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=[cluster])]))
-        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1, 2, 3]))
-        self.core = ManagerCore(
-            raft_id=1,
-            storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
-            store=store,
-            rng=rng,
-            ids=RandomIds(rng.getrandbits),
-            nonce=b"12345678",
-        )
+        self.core = new_core(api.Cluster(id="c"), voters=[1, 2, 3])
         self.now = 1.0
         # The (time, peer id) of each leadership transfer.
         self.heirs: list[tuple[float, int]] = []

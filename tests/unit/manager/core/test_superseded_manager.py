@@ -1,34 +1,17 @@
 """Tests for a manager whose cluster was recreated without it."""
 
-import random
-
 import pytest
 
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import storage_from
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.store.objects import wrap
+from tests.support.manager_cores import new_core
 
 
 @pytest.fixture
 def core() -> ManagerCore:
-    store = Store()
-    rows = (api.Cluster(id="c", incarnation=4), api.Node(id="n1"))
-    changes = [api.Change(create=wrap(row)) for row in rows]
-    store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
-    snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1, 2]))
-    rng = random.Random(1)
-    return ManagerCore(
-        raft_id=1,
-        storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
-        store=store,
-        rng=rng,
-        ids=RandomIds(rng.getrandbits),
-        nonce=b"12345678",
-    )
+    return new_core(api.Cluster(id="c", incarnation=4), api.Node(id="n1"), voters=[1, 2])
 
 
 def hello(core: ManagerCore, session: str, incarnation: int) -> list[fx.Effect]:

@@ -7,31 +7,17 @@ import pytest
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import storage_from
-from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.store.objects import wrap
+from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import service
+from tests.support.manager_cores import new_core
 
 
 class Leader:
     """A single manager whose disk writes finish only when `persist` is called."""
 
     def __init__(self) -> None:
-        rng = random.Random(1)
-        self.ids = RandomIds(rng.getrandbits)
-        store = Store()
-        cluster = api.Change(create=wrap(api.Cluster(id="c")))
-        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=[cluster])]))
-        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
-        self.core = ManagerCore(
-            raft_id=1,
-            storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
-            store=store,
-            rng=rng,
-            ids=self.ids,
-            nonce=b"12345678",
-        )
+        self.ids = RandomIds(random.Random(0).getrandbits)
+        self.core = new_core(api.Cluster(id="c"))
         self.now = 1.0
         self.unwritten: list[int] = []
         # Records whether the manager accepted writes each time it announced its leadership.
