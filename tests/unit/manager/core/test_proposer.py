@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.manager.core.effects import Answer
 from swarm.manager.core.proposer import NOBODY, Proposer
-from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
+from swarm.manager.core.store.grouping import BATCH_BYTES_MAX, BATCH_CHANGES_MAX
 
 
 def a_transaction(name: str, changes: int = 1) -> api.Transaction:
@@ -58,8 +58,8 @@ def test_batch_is_bounded_and_large_transaction_is_separate() -> None:
     proposer = Proposer()
     proposer.add(1, a_transaction("large", BATCH_CHANGES_MAX + 1))
     proposer.add(2, a_transaction("small"))
-    assert proposer.next_batch(0)[1] == [1]
-    assert proposer.next_batch(0)[1] == [2]
+    proposer.add(3, a_transaction("x" * BATCH_BYTES_MAX))
+    assert [proposer.next_batch(0)[1] for _ in range(3)] == [[1], [2], [3]]
 
 
 def test_a_batch_that_raft_refuses_keeps_its_order() -> None:
@@ -74,6 +74,7 @@ def test_a_batch_that_raft_refuses_keeps_its_order() -> None:
 def test_lost_leadership_answers_in_flight_and_queued() -> None:
     proposer = Proposer()
     proposer.add(1, a_transaction("under way"))
+    proposer.add(NOBODY, a_transaction("a status under way"))
     proposer.mark_proposed(4, proposer.next_batch(0)[1])
     proposer.add(2, a_transaction("waiting"))
     proposer.add(NOBODY, a_transaction("a status"))

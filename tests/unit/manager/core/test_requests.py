@@ -73,6 +73,7 @@ def test_logged_rejection_survives_duplicate_request() -> None:
     assert raised.value.code is ErrorCode.NOT_FOUND
     assert apply(store, late_copy) == result
     assert list(store.tasks()) == []
+    assert requests.earlier_success(store, "r") is None
     with pytest.raises(InvalidRequest, match="web not found"):
         next(requests.commit("r", lambda: store, creation, ROOT, 0))
 

@@ -7,6 +7,7 @@ import pytest
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
+from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import service
@@ -96,6 +97,15 @@ class TestWritesAndReads:
         managers.handle(2, ev.Persisted(append.number))
         assert managers.pop_effects(1, fx.Answer)
 
+    def test_repeated_append_is_not_confirmed_before_its_write(self, managers):
+        managers.stuck, managers.cut_off = {(2, fx.Persist)}, {3}
+        write(managers, 7)
+        managers.handle(1, ev.PeerUnreachable(2))
+        managers.run(0.1)
+        appends = [m for s in managers.pop_effects(1, fx.Send) for m in s.messages if m.entries]
+        assert [message.to for message in appends] == [2, 3, 2]
+        assert not managers.pop_effects(1, fx.Answer)
+
     def test_flood_of_writes_is_refused_beyond_10000(self, managers):
         managers.cut_off = {1}
         empty = api.Transaction()
@@ -159,6 +169,24 @@ class TestChangeOfLeader:
         assert managers.leaders == [1]
         managers.run(0.3)
         assert managers.leaders == [2]
+
+    def test_learner_or_silent_voter_is_no_successor(self):
+        managers = Managers(manager_node("n"))
+        join(managers, "n")
+        managers.cut_off = {1}
+        managers.run(0.8)
+        from_learner = api.Message(type=api.MSG_HEARTBEAT_RESP, from_=9, to=1, term=2)
+        managers.handle(1, ev.Received([from_learner]))
+        assert managers[1].reachable_members() == {1, 9}
+        assert not managers[1].consensus.transfer_leadership()
+
+    def test_new_leader_takes_no_write_before_it_is_current(self, managers):
+        managers.stuck = {(3, fx.Persist)}
+        managers.handle(1, ev.Resign())
+        managers.handle(3, ev.Persisted(managers.pop_effects(3, fx.Persist)[0].number))
+        write(managers, 7, via=3)
+        assert managers[3].leading
+        assert managers.pop_effects(3, fx.Answer) == [fx.Answer(7, None, NOT_LEADER)]
 
     def test_writes_wait_while_a_transfer_fails(self, managers):
         managers.cut_off = {3}
@@ -300,6 +328,7 @@ class TestAgents:
         say(managers, via, description={"root_ids": ["new"]})
         managers.run(0.2)
         assert acknowledged(managers, via) == [running]
+        assert [answer.token for answer in managers.pop_effects(1, fx.Answer)] == [99]
         assert managers[3].store.task(running.task_id).status == running.status
         assert managers[3].store.node("w").description.root_ids == ["new"]
         managers.pop_effects(via, fx.Relay)
@@ -370,3 +399,77 @@ class TestAgents:
             managers.now += tick_s
             managers.handle(1, ev.Tick())
         assert managers[1].is_up("w") == stays_up
+
+    @pytest.mark.parametrize("field", ["conditions", "volumes", "step_results"])
+    def test_urgent_part_of_a_description_is_stored_now(self, managers, field):
+        connect(managers, 1)
+        say(managers, 1, description={field: [{}]})
+        assert getattr(managers[2].store.node("w").description, field)
+
+    def test_recovered_cluster_awaits_the_marks_of_a_node(self):
+        managers = Managers(api.Node(id="w", recovered_from={}))
+        beat = api.NodeHeartbeat(node_id="w", description={})
+        managers.handle(1, ev.Relayed(api.RelayBatch(nodes=[beat])))
+        assert managers[1].store.node("w").HasField("recovered_from")
+        connect(managers, 2)
+        assert not managers[1].store.node("w").HasField("recovered_from")
+
+    def test_late_reports_change_nothing(self, managers):
+        late = assign_task(managers, via=1)
+        late.status.state = api.TASK_STATE_PENDING
+        managers.pop_effects(1, fx.Persist)
+        gone = api.NodeHeartbeat(node_id="gone", description={})
+        batch = api.RelayBatch(nodes=[gone], statuses=[late, {"task_id": "gone"}])
+        managers.handle(1, ev.Relayed(batch))
+        assert managers.pop_effects(1, fx.Persist) == managers.pop_effects(1, fx.Notice) == []
+
+    def test_many_statuses_are_stored_in_groups_of_200(self, managers):
+        running = assign_task(managers, via=1)
+        managers.pop_effects(1, fx.Persist)
+        managers.handle(1, ev.Relayed(api.RelayBatch(statuses=[running] * 201)))
+        payload = api.LogPayload.FromString(managers.pop_effects(1, fx.Persist)[0].entries[0].data)
+        assert [len(transaction.changes) for transaction in payload.transactions] == [200, 1]
+
+    def test_relayed_status_is_cut_to_the_limits(self, managers):
+        running = assign_task(managers, via=2)
+        running.status.message = "x" * 100_000
+        managers.handle(1, ev.Relayed(api.RelayBatch(statuses=[running])))
+        assert 0 < len(managers[1].store.task(running.task_id).status.message) < 10_000
+        assert "Node w sends more" in managers.pop_effects(1, fx.Notice)[0].text
+
+    def test_lagging_manager_forwards_statuses_once_it_is_current(self, managers):
+        managers.cut_off = {2}
+        running = assign_task(managers, via=1)
+        connect(managers, 2, store_version=managers[1].store.store_version)
+        say(managers, 2, statuses={"updates": [running]})
+        managers.cut_off = set()
+        managers.run(0.4)
+        assert acknowledged(managers, 2) == [running]
+
+
+class TestBugsInTheManager:
+    def test_failed_message_closes_only_its_session(self, managers, monkeypatch):
+        monkeypatch.setattr(Sessions, "open_session", None)
+        connect(managers, 1)
+        assert "failed to handle" in managers.pop_effects(1, fx.SessionClose)[0].reason
+        assert managers.pop_effects(1, fx.Notice)[0].error
+
+    def test_failed_join_is_answered(self, managers):
+        assert "internal error" in join(managers, "m3", raft_id=-1)[0].refused
+
+    @pytest.mark.parametrize("via", [1, 2])
+    def test_only_the_leader_quarantines_a_failing_node(self, managers, monkeypatch, via):
+        monkeypatch.setattr("swarm.manager.core.dispatcher.sessions.steps_of_node", None)
+        connect(managers, via)
+        assert managers.pop_effects(via, fx.Notice)[0].error
+        assert managers[1].store.node("w").HasField("quarantine") == (via == 1)
+
+    def test_oversized_decision_does_not_block_later_ones(self, managers, monkeypatch):
+        monkeypatch.setattr("swarm.manager.core.consensus.ENTRY_BYTES_MAX", 1)
+        managers.stuck = {(1, fx.Yield)}
+        connect(managers, 1)
+        assert "too large" in managers.pop_effects(1, fx.Notice)[0].text
+        assert "too large" in join(managers, "m3")[0].refused
+        monkeypatch.undo()
+        managers.run(0.2)
+        assert managers[1].is_up("w")

@@ -119,6 +119,21 @@ def test_pulled_image_is_only_for_nodes_with_its_task() -> None:
     assert peers[:2] == [("manager", True), ("holder", False)]
     assert len(peers) == PEERS_MAX
     assert [peer.node_id for peer in find_pull_peers(store, "asker", "app:1")] == ["manager"]
+    assert not find_pull_peers(store, "manager", "app:1")
+
+    draft, asker, task = (
+        Draft(store),
+        copy_with(store.node("asker")),
+        copy_with(store.task("asker")),
+    )
+    asker.description.platform.architecture, task.status.state = "arm64", api.TASK_STATE_FAILED
+    draft.replace(asker)
+    draft.replace(task)
+    store.commit(draft)
+    assert not has_task_with(store, "asker", pinned)
+    assert not find_pull_peers(store, "asker", pinned)
+    store.put("manager", state=api.NODE_STATE_DOWN)
+    assert not find_pull_peers(store, "stopped", "app:1")
 
 
 def test_new_node_of_a_move_may_copy_the_pulled_image() -> None:

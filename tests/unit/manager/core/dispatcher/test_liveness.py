@@ -302,3 +302,36 @@ def test_restarting_node_keeps_its_grace_without_a_session(large):
     large.liveness.record_restart("e", 102.0, "old")
     large.liveness.record_session_end("e", 103.0, "old")
     assert large.due(131.0) == {"e": (api.NODE_STATE_RESTARTING, RESTARTING)}
+
+
+@pytest.mark.parametrize(("ends_at", "down"), [(123.4, []), (123.5, ["e"])])
+def test_session_on_another_manager_counts_until_it_is_silent(large, ends_at, down):
+    for at in (110.0, 123.0):
+        large.liveness.record_heartbeat("e", at, "new")
+    large.liveness.record_session_end("e", ends_at, "new")
+    assert list(large.due(128.0)) == down
+
+
+def test_reports_about_a_removed_node_are_ignored(leader):
+    leader.liveness.deregister_node("e", 101.0)
+    leader.write(lambda draft: draft.delete(api.TABLE_NODE, "e"), 101.0)
+    leader.liveness.record_restart("e", 102.0)
+    leader.liveness.record_session_end("e", 102.0, "s")
+    leader.liveness.deregister_node("e", 102.0)
+    assert not leader.liveness.has_news
+
+
+def test_nodes_that_logged_off_are_no_silent_majority(leader):
+    for name in "abc":
+        leader.liveness.deregister_node(name, 101.0)
+    leader.hear("d", 104.0)
+    messages = {name: message for name, (_, message) in leader.due(104.5).items()}
+    assert messages == dict.fromkeys("abc", DEREGISTERED) | {"e": SILENT}
+
+
+def test_late_heartbeat_does_not_undo_an_extension():
+    leader = Leader(names="e")
+    leader.hear("e", 101.0)
+    leader.liveness.extend_deadlines(10.0)
+    leader.hear("e", 100.5)
+    assert leader.due(115.4) == {}

@@ -7,6 +7,7 @@ from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S, Sessions
 from swarm.manager.core.store import Draft, Store
 from swarm.model.limits import TASKS_PER_NODE_MAX
+from swarm.model.messages import copy_with
 from swarm.model.roots import root_id_of
 
 
@@ -48,7 +49,8 @@ class Manager:
         new = type(obj)()
         new.CopyFrom(obj)
         for field, value in fields.items():
-            setattr(new, field, value)
+            new.ClearField(field)
+            new.MergeFrom(type(obj)(**{field: value}))
         self.write(lambda draft: draft.replace(new))
 
     def task(self, key, node="a", service="web", state=api.TASK_STATE_ASSIGNED):
@@ -91,6 +93,7 @@ class Manager:
     def flush_all(self):
         """Return all messages that are due, as (session id, message) pairs."""
         flushed = self.sessions.flush(self.store, self.now)
+        assert not self.sessions.quarantine.pop_failures()
         return [(sent.session_id, sent.full_message()) for sent in flushed.messages]
 
     def later(self, session="s"):
@@ -213,6 +216,13 @@ def test_session_info_is_resent_when_it_changes(opened):
     cluster.spec.CopyFrom(api.ClusterSpec(heartbeat_period_ns=7))
     opened.write(lambda draft: draft.replace(cluster))
     assert opened.later()["info"].heartbeat_period_ns == 7
+    opened.create(api.Member(id="1", raft_id=1, node_id="b", address="b:1"))
+    assert opened.later()["info"].managers == [api.ManagerAddress(node_id="b", address="b:1")]
+    opened.change(opened.store.node("a"), status={"state": api.NODE_STATE_RESTARTING})
+    assert list(opened.later()) == ["info"]
+    opened.change(opened.store.node("a"), description={"hostname": "renamed"})
+    opened.change(opened.store.cluster(), secrets={"worker_token": "new"})
+    assert opened.later() == {}
 
 
 def test_session_of_a_removed_node_is_closed(opened):
@@ -434,3 +444,100 @@ def test_agent_that_claims_to_be_ahead_cannot_fill_memory(manager):
     updates = [running(f"t{number}") for number in range(TASKS_PER_NODE_MAX + 1)]
     assert manager.sessions.ingest_statuses("s", updates, manager.store, manager.now) == []
     assert manager.sessions.flush(manager.store, manager.now).close.keys() == {"s"}
+
+
+def test_task_of_a_node_is_sent_only_once_it_is_assigned(opened):
+    opened.task("t2", service="db", state=api.TASK_STATE_NEW)
+    opened.status("t2", api.TASK_STATE_PENDING)
+    assert opened.next_flush() is None
+    opened.status("t2", api.TASK_STATE_ASSIGNED)
+    assignments = opened.later()["assignments"]
+    assert [task.id for task in assignments.tasks] == ["t2"]
+    fields = {field.name for field, _ in assignments.ListFields()}
+    assert fields == {"incarnation", "store_version", "tasks", "revisions"}
+    opened.sessions.ingest_statuses("s", [running("t2")], opened.store, opened.now)
+    opened.status("t2", api.TASK_STATE_RUNNING)
+    assert opened.later() == {"acknowledged": api.StatusAck(updates=[running("t2")])}
+
+
+def test_outdated_and_foreign_statuses_are_only_acknowledged(opened):
+    opened.task("foreign", node="b")
+    opened.status("t1", api.TASK_STATE_RUNNING, at=2)
+    updates = [running("t1"), running("foreign")]
+    assert opened.sessions.ingest_statuses("s", updates, opened.store, opened.now) == []
+    assert opened.later()["acknowledged"].updates == updates
+
+
+def test_routes_in_a_heartbeat_never_overtake_own_tasks(manager):
+    def assignments():
+        return manager.sessions.answer_heartbeat("s", manager.store, 1).full_message().assignments
+
+    manager.open()
+    assert assignments() == api.Assignments()
+    manager.flush()
+    assert assignments() == api.Assignments()
+    manager.task("foreign", node="b", state=api.TASK_STATE_RUNNING)
+    assert assignments().store_version == manager.store.store_version
+    manager.task("own", state=api.TASK_STATE_RUNNING)
+    assert assignments() == api.Assignments()
+
+
+def test_closed_session_is_forgotten_while_it_waits(manager):
+    manager.open(session="old", incarnation=4)
+    assert not manager.sessions.flush(manager.store, manager.now).close
+    manager.open()
+    assert not manager.sessions.is_open("old")
+    manager.sessions.close_session("s")
+    manager.sessions.large_message_sent("s")
+    manager.task("t1")
+    assert manager.flush_all() == []
+
+
+def test_marks_are_withheld_until_the_old_ones_were_read(manager):
+    manager.change(manager.store.node("a"), recovered_from={"incarnation": 2})
+    manager.open()
+    assert not manager.flush()["assignments"].HasField("volume_marks")
+    manager.change(manager.store.node("a"), recovered_from=None)
+    assert manager.later()["assignments"].HasField("volume_marks")
+    manager.create(api.VolumeRecord(id="v@a", name="v", node_id="a", adopted=True))
+    assert [mark.name for mark in manager.later()["assignments"].volume_marks.marks] == ["v"]
+    manager.open()
+    complete = manager.flush()["assignments"]
+    assert complete.volume_marks.marks
+    assert complete.HasField("volume_steps")
+    assert complete.data_path_port
+
+
+def test_both_nodes_of_a_move_get_their_steps(opened):
+    opened.open("b", "other")
+    opened.flush()
+    opened.create(api.Transfer(id="m", kind=api.TRANSFER_KIND_MOVE, node_id="a", to_node_id="b"))
+    opened.now += 0.1
+    told = {to for to, sent in opened.flush_all() if sent.assignments.HasField("volume_steps")}
+    assert told == {"s", "other"}
+
+
+def test_agent_with_many_old_revisions_gets_all_tasks_again(opened):
+    complete = []
+    for revision in range(2, 20):
+        opened.create(api.ServiceRevision(id=f"db.{revision}", service_id="db", revision=revision))
+        opened.create(
+            copy_with(opened.store.task("t1"), id="t2", service_id="db", revision=revision)
+        )
+        opened.later()
+        opened.write(lambda draft: draft.delete(api.TABLE_TASK, "t2"))
+        complete += [revision] * opened.later()["assignments"].complete
+    assert complete == [13]
+
+
+def test_failed_message_is_replaced_by_the_full_state(opened, monkeypatch):
+    opened.task("t2")
+    opened.now = 20.0
+    with monkeypatch.context() as planted:
+        planted.setattr(Store, "task", None)
+        assert not opened.sessions.flush(opened.store, opened.now).messages
+    assert opened.sessions.quarantine.pop_failures()
+    opened.now += sessions.FLUSH_RETRY_S
+    assignments = opened.flush()["assignments"]
+    assert (len(assignments.tasks), assignments.routes.complete) == (2, True)
+    assert not opened.sessions.quarantine.contains(api.TABLE_NODE, "a")

@@ -108,3 +108,42 @@ def test_deregistration_is_forwarded() -> None:
     batch = outgoing.next_batch(1.0)
     assert batch is not None
     assert batch.nodes[0].goodbye
+
+
+def next_heartbeat(outgoing: StatusForwarder, now: float) -> api.NodeHeartbeat:
+    outgoing.add_heartbeat("n", "s", api.AgentMessage(), now)
+    return outgoing.next_batch(now).nodes[0]
+
+
+@pytest.mark.parametrize(
+    "row",
+    [api.Node(status={"address": "old"}), api.Node(status={"address": "a"}, recovered_from={})],
+)
+def test_address_and_awaited_marks_outlast_the_hello(row: api.Node) -> None:
+    outgoing = StatusForwarder()
+    outgoing.add_description("n", row.description, "a", row, api.VolumeMarks())
+    outgoing.add_description("n", row.description, "", row)
+    heartbeat = next_heartbeat(outgoing, 0.0)
+    assert heartbeat.address == "a"
+    assert heartbeat.HasField("volume_marks") == row.HasField("recovered_from")
+
+
+@pytest.mark.parametrize(("pause_id", "allowed"), [("", 10), ("pause", 20)])
+def test_paused_node_may_send_twice_as_many_descriptions(pause_id: str, allowed: int) -> None:
+    outgoing, sent = StatusForwarder(), 0
+    description = api.NodeDescription(step_results=[{"awaited": {"pause_id": pause_id}}])
+    for _ in range(30):
+        outgoing.add_description("n", description, "", None)
+        sent += next_heartbeat(outgoing, 0.0).HasField("description")
+    assert sent == allowed
+
+
+def test_obsolete_reports_are_never_sent() -> None:
+    outgoing = StatusForwarder()
+    outgoing.add_statuses([a_status("deleted", api.TASK_STATE_READY)])
+    outgoing.store_replaced(Store(), ())
+    outgoing.add_session_end("n", "s", 0.0)
+    outgoing.leader_changed()
+    assert outgoing.next_batch(0.0) is None
+    outgoing.add_session_end("n", "s", 0.0)
+    assert outgoing.next_batch(1.0).ended_sessions[0].age_ns == 10**9

@@ -247,3 +247,27 @@ def test_postponed_removal_of_a_removed_node_is_retried(group):
     group.step()
     assert group.rest() == ["m1", "m2"]
     assert group.decide().again_at is None
+
+
+def test_leadership_goes_to_a_manager_that_answers():
+    group = Group(voters=5)
+    group.away = {2}
+    group.want("m1", WORKER)
+    assert group.decide().raft.to == 3
+
+
+def test_demoted_learner_is_removed_and_never_votes(group):
+    group.node("w", WORKER, MANAGER)
+    group.member(9, "w", learner=True)
+    assert kind(group.decide()) == api.CONF_CHANGE_REMOVE_NODE
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_postponed_removal_does_not_block_that_of_a_dead_one(group, is_deleted):
+    group.away = {3}
+    for name in ("m2", "m3"):
+        group.want(name, WORKER)
+        if is_deleted:
+            del group.rows[name]
+    group.step()
+    assert group.rest() == ["m1", "m2"]

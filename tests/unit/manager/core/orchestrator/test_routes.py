@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.dispatcher.route_feeds import QUEUES_FULL_MAX_S
 from swarm.manager.core.validate import stack
 from swarm.model.messages import copy_with
+from swarm.model.networks import OVERLAP_OPTION
 from tests.support.routed_cluster import (
     DNSRR,
     PUBLISHED,
@@ -17,6 +18,7 @@ from tests.support.routed_cluster import (
     create_network,
     create_service,
     deploy_shop,
+    report_path,
     update_service,
 )
 
@@ -138,12 +140,62 @@ def test_large_messages_wait_for_room_in_the_queues(routed):
     assert c.receive().complete
 
 
+def test_full_queues_delay_no_small_message(routed):
+    manager = Manager(routed, large_message_rows=2, queued_bytes_max=1)
+    manager.now = 100.0
+    a, b = (Agent(routed, node_id, manager) for node_id in "ab")
+    report_path(routed, "c", address="192.0.2.200")
+    assert [row.node_id for row in a.receive().nodes] == ["c"]
+    assert not b.nodes
+    b.disconnect()
+    manager.sessions.large_message_sent("a")
+    assert Agent(routed, "c", manager).nodes
+
+
 def test_agent_that_never_reads_delays_others_only_briefly(routed):
     manager = Manager(routed, large_message_rows=2, queued_bytes_max=1)
     _, b = (Agent(routed, node_id, manager) for node_id in "ab")
     assert not b.nodes
-    manager.now += QUEUES_FULL_MAX_S
+    manager.now += QUEUES_FULL_MAX_S / 2
+    assert not manager.flush()
+    manager.now += QUEUES_FULL_MAX_S / 2
     assert b.receive().complete
+    manager.sessions.large_message_sent("a")
+    assert not Agent(routed, "c", manager).nodes
+
+
+def test_node_leaves_a_network_with_its_last_task(routed, web):
+    agent = Agent(routed, "a")
+    assert agent.services[web].addresses == routed.store.service(web).addresses
+    routed.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    routed.obey()
+    assert not agent.receive().complete
+    assert (agent.services, agent.backends, agent.hello.routed_networks.ids) == ({}, {}, [])
+
+
+def test_tasks_of_a_down_or_removed_node_get_no_traffic(routed, web):
+    agent = Agent(routed, "a")
+    routed.slow = True
+    routed.change_node("b", lambda node: setattr(node.status, "state", api.NODE_STATE_DOWN))
+    agent.receive()
+    assert {row.node_id: (row.ready, row.desired_state) for row in agent.backends.values()} == {
+        "a": (True, api.TASK_STATE_RUNNING),
+        "b": (False, api.TASK_STATE_SHUTDOWN),
+    }
+    routed.propose(lambda draft: draft.delete(api.TABLE_NODE, "b"))
+    agent.receive()
+    assert (sorted(agent.nodes), len(agent.backends)) == (["a", "c"], 1)
+
+
+@pytest.mark.parametrize("kept", [{}, {OVERLAP_OPTION: ""}])
+def test_labels_and_options_of_a_network_reach_no_node(routed, kept):
+    agent, network = Agent(routed, "a"), api.Network(id="n", subnet="10.9.0.0/24")
+    network.spec.options.update(kept)
+    full = copy_with(network)
+    full.spec.annotations.labels["owner"] = full.spec.options["owner"] = "alice"
+    network.spec.annotations.name = full.spec.annotations.name = "back"
+    routed.propose(lambda draft: draft.create(full))
+    assert agent.receive().networks == [network]
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -7,15 +7,17 @@ from swarm.client.connection import DEADLINE_S
 from swarm.manager.core.store import Applied, Store, StoreObject
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.changes import VERSIONS_KEPT_MAX
-from swarm.manager.core.store.objects import UnknownOperation, wrap
+from swarm.manager.core.store.objects import UnknownOperation, deletion_of, wrap
 from swarm.manager.core.store.results import REMEMBERED_MAX, REMEMBERED_NS, STEP_NS_MAX
 from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import TRANSACTION_BYTES_MAX
+from swarm.model.messages import copy_with
 
 # An encoded protobuf field with an unknown number, as a newer version might write it.
 NEWER_FIELD = b"\xf2\x7f\x00"
 
 NOW = 10**18
+ADDRESS = api.NetworkAddress(address="10.0.0.2/24")
 
 
 def create(*objects: StoreObject, request_id: str = "") -> api.Transaction:
@@ -327,7 +329,8 @@ def test_members_follow_the_configuration() -> None:
         ("1", False, False),
         ("2", True, False),
     ]
-    assert codes(change(two, "r", voters=[1, 2])) == [api.RESULT_OK]
+    assert [one.row.id for one in joined.changes] == ["2"]
+    assert change(two, "r", voters=[1, 2]).results == joined.results
     assert store.member(2) is not None
     assert not store.member(2).learner  # type: ignore[union-attr]
     left = change(None, voters=[2])
@@ -372,3 +375,81 @@ def test_digests_do_not_depend_on_the_order() -> None:
         api.Transaction(changes=[api.Change(delete=api.Deletion(table=api.TABLE_TASK, id="a"))]),
     )
     assert one.digest(api.TABLE_TASK) != two.digest(api.TABLE_TASK)
+
+
+def network(key: str, subnet: str, ingress: bool = False) -> api.Network:
+    return api.Network(
+        id=key, subnet=subnet, spec={"annotations": {"name": key}, "ingress": ingress}
+    )
+
+
+def bound_to(key: str, host_ip: str) -> api.Service:
+    return service(key, key, api.PortConfig(published_port=80, host_ip=host_ip))
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "both_win"),
+    [
+        (api.Node(id="a", number=1), api.Node(id="b", number=1), False),
+        (network("a", "10.0.0.0/24"), network("b", "10.0.0.255/32"), False),
+        (network("a", "10.0.0.0/24"), network("b", "10.0.1.0/24", True), True),
+        (network("a", "10.0.0.0/24", True), network("b", "10.0.1.0/24", True), False),
+        (network("a", "10.0.0.0/24"), network("b", ""), True),
+        (bound_to("a", "10.0.0.1"), bound_to("b", "10.0.0.2"), True),
+        (bound_to("a", "10.0.0.1"), bound_to("b", ""), False),
+        (api.Service(id="a", addresses=[ADDRESS]), api.Task(id="b", addresses=[ADDRESS]), False),
+    ],
+)
+def test_store_decides_between_concurrent_requests(first, second, both_win) -> None:
+    results = codes(apply(Store(), create(first), create(second), replace(first, 1)))
+    assert [code == api.RESULT_OK for code in results] == [True, both_win, True]
+
+
+@pytest.mark.parametrize(
+    ("change", "code", "task_exists"),
+    [
+        (deletion_of(api.TABLE_SECRET, "k", 0), api.RESULT_OK, False),
+        (deletion_of(api.TABLE_TASK, "t", 0), api.RESULT_NOT_FOUND, True),
+        (api.Change(create=wrap(api.Task(id="t"))), api.RESULT_OK, True),
+        (replace(api.Task(id="t"), 1).changes[0], api.RESULT_NOT_FOUND, True),
+        (api.Change(task_status={"task_id": "t", "status": {"state": 512}}), api.RESULT_OK, False),
+    ],
+)
+def test_change_sees_an_earlier_deletion_of_a_task(change, code, task_exists) -> None:
+    store, revision = Store(True), api.ServiceRevision(id="s.2", service_id="s", revision=2)
+    revision.spec.task.container.secrets.add(secret_id="k")
+    task = api.Task(id="t", service_id="s", revision=2, desired_state=api.TASK_STATE_RUNNING)
+    apply(store, create(api.Secret(id="k"), service("s", "web"), revision, task))
+    assert store.services_using(api.TABLE_SECRET, "k") == ["web"]
+    both = api.Transaction(changes=[deletion_of(api.TABLE_TASK, "t", 0), change])
+    assert (codes(apply(store, both)), store.task("t") is not None) == ([code], task_exists)
+    store.check()
+
+
+@pytest.mark.parametrize(
+    ("fields", "spec", "tasks", "dirty"),
+    [
+        ({}, {"replicated": {"replicas": 1}}, 1, False),
+        ({}, {"replicated": {"replicas": 2}}, 1, True),
+        ({}, {"replicated_job": {}}, 0, True),
+        ({"task_revision": 2}, {"replicated": {"replicas": 1}}, 1, True),
+        ({"stable_revision": 1}, {"replicated": {"replicas": 1}}, 1, True),
+        ({"run_skipped": True}, {"replicated": {"replicas": 1}}, 1, True),
+        ({"run_skipped": True}, {"replicated": {"replicas": 1}}, 0, False),
+    ],
+)
+def test_new_leader_finds_the_services_that_need_work(fields, spec, tasks, dirty) -> None:
+    store, row = Store(), copy_with(service("s", "web"), **fields)
+    revision = api.ServiceRevision(id="s.1", service_id="s", revision=1, spec=spec)
+    task = api.Task(id="t", service_id="s", revision=1, desired_state=api.TASK_STATE_RUNNING)
+    apply(store, create(row, revision, *[task] * tasks))
+    assert ("s" in store.dirty_services()) == dirty
+
+
+def test_large_changes_are_kept_for_watches_only_briefly(monkeypatch) -> None:
+    monkeypatch.setattr("swarm.manager.core.store.changes.CHANGES_KEPT_BYTES_MAX", 150_000)
+    store = Store()
+    row = api.Config(id="c", spec={"data": bytes(50_000)})
+    apply(store, create(row), *(replace(row, version) for version in range(1, 6)))
+    assert store.changes_since(0) is None
+    assert store.changes_since(5)

@@ -69,6 +69,19 @@ def test_full_store_accepts_only_removals(monkeypatch: pytest.MonkeyPatch) -> No
     other.id, other.spec.annotations.name = "c2", "two"
     said = check_capacity(store, api.Transaction(changes=[api.Change(create=wrap(other))]))
     assert "Remove services, secrets or configs first" in (said or "")
+    monkeypatch.setattr(capacity, "STORE_BYTES_MAX", 0)
     removal = api.Transaction()
     removal.changes.add().delete.id = "c1"
     assert check_capacity(store, removal) is None
+
+
+def test_cluster_beyond_its_limit_may_still_scale_down() -> None:
+    """The limit falls when a node is removed."""
+    store = Store()
+    apply(store, wanting(store, "a", replicas=TASKS_PER_NODE_MAX + 10))
+    (row,) = store.services()
+    for replicas, fits in ((9, True), (10, True), (11, False)):
+        revision = api.ServiceRevision(service_id=row.id)
+        revision.spec.replicated.replicas = TASKS_PER_NODE_MAX + replicas
+        transaction = api.Transaction(changes=[api.Change(create=wrap(revision))])
+        assert (check_capacity(store, transaction) is None) == fits

@@ -122,11 +122,14 @@ def shown(view: Any) -> dict[str, Any]:
 @pytest.mark.parametrize("seed", range(60))
 def test_draft_matches_the_store_after_it_is_applied(seed: int) -> None:
     rng = Random(seed)
-    store = Store(check_mutation=True)
+    store = store_with(api.Cluster(id="c", spec={"task_history_limit": seed % 3 - 1}))
     for _ in range(5):
         draft = Draft(store)
         for _ in range(rng.randrange(30)):
             some_change(draft, rng)
+        if seed % 2:
+            draft.undo_changes(lambda row: row.id.endswith("1"))
+            assert not any(change.row.id.endswith("1") for change in draft.changes())
         before = shown(draft)
         over_draft = Draft(draft)
         assert shown(over_draft) == before
@@ -270,3 +273,21 @@ def test_transferred_port_and_name_stay_with_new_owner() -> None:
     assert (list(draft.port_holders(0, 0, 80)), named.id) == (["s2"], "s2")
     draft.delete(api.TABLE_SERVICE, "s2")
     assert (list(draft.port_holders(0, 0, 80)), draft.service_by_name("web")) == ([], None)
+
+
+def test_undo_keeps_the_other_changes() -> None:
+    draft = Draft(store_with(api.Cluster(id="c"), task("t")))
+    draft.replace(api.Cluster(id="c", incarnation=2))
+    draft.delete(api.TABLE_TASK, "t")
+    draft.undo_changes(lambda row: row.id == "t")
+    assert (draft.cluster().incarnation, len(draft.tasks_of_service("s"))) == (2, 1)
+
+
+def test_merged_groups_keep_the_preconditions_of_both() -> None:
+    store = store_with(api.Node(id="a"), api.Node(id="b"), task("t"))
+    draft = Draft(store)
+    for node in store.nodes():
+        with draft.group(node.id, [precondition(node)]):
+            draft.replace(task("t", node_id=node.id))
+    (transaction,) = draft.transactions()
+    assert [required.id for required in transaction.preconditions] == ["a", "b"]
