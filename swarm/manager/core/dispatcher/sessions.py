@@ -21,7 +21,7 @@ from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.root_rotation import manager_ids
 from swarm.manager.core.store import RowKey, StoreChange, View
-from swarm.manager.core.store.kinds import by_discarding_node, by_involved_node
+from swarm.manager.core.store.kinds import by_discarding_node, by_held_image, by_involved_node
 from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.manager.core.volumes import marks
 from swarm.model.limits import TASKS_PER_NODE_MAX
@@ -146,7 +146,7 @@ class Sessions:
         for change in changes:
             self.quarantine.lift_if_changed(change)
             with self.quarantine.guard(*subject_of(change.row)):
-                self._apply_change(change, now)
+                self._apply_change(change, view, now)
         if self._period_ns != (period_ns := heartbeat_period_ns(view, self._scale)):
             self._period_ns = period_ns
             self._resend_info(now)
@@ -156,14 +156,14 @@ class Sessions:
         for session_id in list(self._behind):
             self._schedule_flush(self._sessions[session_id], now)
 
-    def _apply_change(self, change: StoreChange, now: float) -> None:
+    def _apply_change(self, change: StoreChange, view: View, now: float) -> None:
         row = change.row
         if isinstance(row, api.Task):
             self._task_changed(change.old, change.new, row, now)
         elif isinstance(row, api.Node):
             self._node_changed(change.old, change.new, row.id, now)
         elif isinstance(row, api.Image):
-            self._image_changed(change.old, change.new, now)
+            self._image_changed(change.old, change.new, view, now)
         elif isinstance(row, api.Transfer | api.VolumeRecord):
             self._resend_steps(change, now)
             self._resend_marks(change, now)
@@ -329,23 +329,19 @@ class Sessions:
             session.owes_duties = True
             self._schedule_flush(session, now)
 
-    def _image_changed(self, old: object, new: object, now: float) -> None:
-        """Notify the nodes that must store a changed image, or all nodes if it was deleted."""
-        nodes = {
-            node_id: None
-            for row in (old, new)
-            if isinstance(row, api.Image)
-            for node_id in row.keeper_node_ids
-        }
-        if isinstance(old, api.Image) and not isinstance(new, api.Image):
-            nodes.update(dict.fromkeys(self._session_by_node))
+    def _image_changed(self, old: object, new: object, view: View, now: float) -> None:
+        """Notify an image's keepers, its holders if it was renamed, or all if it was deleted."""
+        before, after = (row if isinstance(row, api.Image) else api.Image() for row in (old, new))
+        node_ids = [*before.keeper_node_ids, *after.keeper_node_ids]
+        if new is None:
+            node_ids += self._session_by_node
             for session in self._session_by_node.values():
-                session.unknown[old.id] = float("-inf")
-        for node_id in nodes:
-            session = self._session_by_node.get(node_id)
-            if session is not None:
-                session.owes_duties = True
-                self._schedule_flush(session, now)
+                session.unknown[before.id] = float("-inf")
+        elif (before.names, before.registry_digests) != (after.names, after.registry_digests):
+            node_ids += [node.id for node in view.find(api.Node, by_held_image, after.id)]
+        for session in filter(None, map(self._session_by_node.get, node_ids)):
+            session.owes_duties = True
+            self._schedule_flush(session, now)
 
     def _resend_steps(self, change: StoreChange, now: float) -> None:
         node_ids = [*_nodes_with_steps(change.old), *_nodes_with_steps(change.new)]

@@ -366,6 +366,18 @@ def test_unregistered_image_is_eventually_dropped(opened):
     assert opened.next_flush() is None
 
 
+def test_node_that_is_no_keeper_learns_an_images_new_names(opened):
+    """A node that leaves keeps only the images whose names it knows."""
+    takes_in(opened, "sha256:1")
+    opened.later()
+    opened.create(api.Image(id="sha256:1", names=["app:1"], keeper_node_ids=["b"]))
+    assert opened.later()["image_duties"].named[0].names == ["app:1"]
+    opened.change(opened.store.image("sha256:1"), names=["app:2"])
+    assert opened.later()["image_duties"].named[0].names == ["app:2"]
+    opened.change(opened.store.image("sha256:1"), keeper_node_ids=[])
+    assert opened.next_flush() is None
+
+
 def test_removed_image_is_forgotten_immediately(opened):
     opened.create(api.Image(id="sha256:1", keeper_node_ids=["b"]))
     takes_in(opened, "sha256:1")
