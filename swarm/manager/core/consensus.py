@@ -104,7 +104,6 @@ class Consensus:
     _snapshot_index: int = field(init=False)
     _saving_snapshot: bool = field(init=False, default=False)
     _saved_conf_state: api.ConfState = field(init=False)
-    _hung: bool = field(init=False, default=False)
     _last_transferee: int = field(init=False, default=0)
 
     def __post_init__(self) -> None:
@@ -213,7 +212,7 @@ class Consensus:
         if len(data) > ENTRY_BYTES_MAX:
             raise EntryTooLarge(len(data))
         try:
-            return self.node.propose(data) or None
+            return self.node.propose(data)
         except ProposalDropped:
             return None
 
@@ -412,8 +411,7 @@ class Consensus:
         (hashicorp/raft#503).
         """
         limit = self.timing.election_ticks * tick_s
-        self._hung = bool(self._unpersisted) and now - self._unpersisted[0].issued_at > limit
-        if self._hung and self.leading:
+        if self.leading and self._unpersisted and now - self._unpersisted[0].issued_at > limit:
             self.transfer_leadership()
 
     def transfer_leadership(self) -> bool:

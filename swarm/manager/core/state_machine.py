@@ -413,7 +413,7 @@ class ManagerCore:
     def _update_leadership(
         self, now: float, now_ns: int, out: list[fx.Effect], users_first: bool
     ) -> None:
-        self._track_leader(out)
+        self._track_leader()
         if self._leadership is not None and not self._leadership.is_current:
             self._leadership.reject_joins(out)
             self._leadership = None
@@ -428,15 +428,13 @@ class ManagerCore:
         elif not users_first:
             self._leadership.run_reconciler(now, now_ns, out)
 
-    def _track_leader(self, out: list[fx.Effect]) -> None:
+    def _track_leader(self) -> None:
         known = (self.consensus.term, self.leader)
         if known != self._known_leader:
             self._known_leader = known
             self._forwarder.leader_changed()
             if self.leading:
                 self._resigning = False
-            if not self.leading and self._leadership is None:
-                out.extend(self._proposer.lost_leadership())
 
     def _propose_pending(self, now_ns: int, out: list[fx.Effect]) -> bool:
         """Submit waiting transactions to Raft. Return True if any entry was proposed."""

@@ -45,7 +45,7 @@ def reconciler_outlives_term(
     real: Real, self: ManagerCore, now: float, now_ns: int, out: list[fx.Effect], users_first: bool
 ) -> None:
     """Plant a bug in which a re-elected leader acts on stale state from its previous term."""
-    self._track_leader(out)
+    self._track_leader()
     if self._leadership is None:
         if self.is_leader_ready:
             self._leadership = Leadership(self.consensus, self._ids, now, self._budget, self._scale)

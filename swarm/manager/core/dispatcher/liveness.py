@@ -211,8 +211,7 @@ class Liveness:
 
     def extend_deadlines(self, seconds: float) -> None:
         """Extend all heartbeat deadlines, so that a stalled leader doesn't mark nodes down."""
-        if seconds > 0:
-            self._shift += seconds
+        self._shift += seconds
 
     def due_transitions(self, now: float) -> LivenessReport:
         """Mark timed-out nodes as down, and return the state changes that need to be stored."""

@@ -132,8 +132,7 @@ class Sessions:
         if session is not None:
             self._behind.pop(session_id, None)
             self._feeds.close_feed(session_id)
-            if self._session_by_node.get(session.node_id) is session:
-                del self._session_by_node[session.node_id]
+            del self._session_by_node[session.node_id]
 
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
         """Schedule messages for the agents that a log entry affects.

@@ -250,7 +250,7 @@ def _caught_up(status: Status, raft_id: int) -> bool:
 
 def _has_quorum(status: Status, voters: Sequence[int]) -> bool:
     reachable = sum(_is_active(status, voter) for voter in voters)
-    return bool(voters) and reachable > len(voters) // 2
+    return reachable > len(voters) // 2
 
 
 def _conf_change(
