@@ -17,11 +17,13 @@ from swarm.manager.core.effects import (
     SaveSnapshot,
     Send,
     SendSnapshot,
+    Yield,
 )
 from swarm.manager.core.raft import MemoryStorage, Role
 from swarm.manager.core.raft.errors import RaftCorrupt
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import wrap
+from tests.support.manager_cores import creation_of
 
 
 def follower() -> Consensus:
@@ -227,3 +229,16 @@ def with_learner(alone: Driven) -> None:
     )
     alone.consensus.step_messages([nothing])
     alone.turn()
+
+
+@pytest.mark.parametrize(("changes", "applied"), [(0, 4), (200, 2), (201, 1)])
+def test_long_backlog_is_applied_in_turns(changes: int, applied: int) -> None:
+    entries: list[api.Entry] = []
+    for index in range(2, 8):
+        transaction = creation_of(*(api.Task(id=f"{index}.{n}") for n in range(changes)))
+        transaction.who = "x" * 40_000  # Raft hands out only one such entry at a time.
+        data = api.LogPayload(transactions=[transaction]).SerializeToString()
+        entries.append(api.Entry(index=index, term=1, data=data))
+    out: list[Effect] = []
+    restarted = driven((1, 2), entries=entries, committed=7).consensus
+    assert (len(restarted.process_readys(0.0, out)), out[-1]) == (applied, Yield())

@@ -8,11 +8,12 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.dispatcher.sessions import Sessions
+from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import service
 from swarm.model.messages import copy_with
-from tests.support.manager_cores import Managers, creation_of, manager_node
+from tests.support.manager_cores import Managers, creation_of, manager_node, new_core
 
 MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 NOT_LEADER = "this manager is not the leader"
@@ -252,6 +253,24 @@ class TestMembers:
         assert "m2: its node was demoted" in managers.pop_effects(1, fx.Notice)[0].text
         assert not managers.pop_effects(1, fx.JoinAnswer)
 
+    def test_dead_managers_are_removed_without_a_pause(self):
+        managers = Managers(manager_node("a"), manager_node("b"))
+        join(managers, "a", 8)
+        join(managers, "b", 9)
+        removals = [deletion_of(api.TABLE_NODE, node_id, 0) for node_id in "ab"]
+        assert count_voters(managers[1].store, ["m3"]) == (2, 3)
+        managers.handle(1, ev.Propose(7, api.Transaction(changes=removals)))
+        assert [member.raft_id for member in managers[1].store.current_members()] == [1, 2, 3]
+
+    def test_demotion_that_would_cost_the_quorum_is_logged(self, managers):
+        managers.cut_off = {3}
+        managers.run(0.8)
+        node = copy_with(managers[1].store.node("m2"))
+        node.spec.role = WORKER
+        managers.handle(1, ev.Propose(7, api.Transaction(changes=[replacement_of(node)])))
+        managers.run(6.0)
+        assert "m2 can't be removed yet" in managers.pop_effects(1, fx.Notice)[0].text
+
     def test_messages_for_an_earlier_raft_id_are_dropped(self, managers):
         heartbeat = api.Message(type=api.MSG_HEARTBEAT, from_=3, to=8, term=9, commit=99)
         managers.handle(2, ev.Received([heartbeat]))
@@ -277,6 +296,7 @@ class TestSnapshots:
         self.leave_behind(managers)
         managers.pop_effects(2, fx.Relay)
         managers.run(1.2)
+        write(managers, 16)
         assert list(managers[2].store.nodes()) == list(managers[1].store.nodes())
         assert fx.Changed((), replaced=True) in managers.pop_effects(2, fx.Changed)
         assert managers.pop_effects(2, fx.MembersChanged)
@@ -356,6 +376,8 @@ class TestAgents:
         assert not managers[1].is_up("w")
         say(managers, 1, hello={"address": "10.0.0.9"})
         assert managers[1].is_up("w")
+        say(managers, 1, goodbye={}, restarting=True)
+        assert managers[1].store.node("w").status.state == api.NODE_STATE_DOWN
         assert managers[1].store.node("w").status.address == "10.0.0.9"
 
     def test_replaced_session_is_closed_and_ignored(self, managers):
@@ -398,6 +420,7 @@ class TestAgents:
         for _ in range(25):
             managers.now += tick_s
             managers.handle(1, ev.Tick())
+            managers.handle(2, ev.Tick())
         assert managers[1].is_up("w") == stays_up
 
     @pytest.mark.parametrize("field", ["conditions", "volumes", "step_results"])
@@ -408,8 +431,9 @@ class TestAgents:
 
     def test_recovered_cluster_awaits_the_marks_of_a_node(self):
         managers = Managers(api.Node(id="w", recovered_from={}))
-        beat = api.NodeHeartbeat(node_id="w", description={})
+        beat = api.NodeHeartbeat(node_id="w", description={"hostname": "w"})
         managers.handle(1, ev.Relayed(api.RelayBatch(nodes=[beat])))
+        assert managers[1].is_up("w")
         assert managers[1].store.node("w").HasField("recovered_from")
         connect(managers, 2)
         assert not managers[1].store.node("w").HasField("recovered_from")
@@ -445,6 +469,17 @@ class TestAgents:
         managers.cut_off = set()
         managers.run(0.4)
         assert acknowledged(managers, 2) == [running]
+
+    def test_crowd_of_agents_is_served_in_turns_of_200_messages(self):
+        nodes = [api.Node(id=f"w{number}") for number in range(101)]
+        core, hello = (
+            new_core(api.Cluster(id="c"), *nodes, voters=[1, 2]),
+            api.AgentMessage(hello={}),
+        )
+        core.handle_all([ev.SessionOpened(node.id, node.id) for node in nodes], 1.0, 1)
+        first = core.handle_all([ev.SessionMessage(node.id, hello) for node in nodes], 1.0, 1)
+        assert list(map(type, first)) == [fx.SessionSend] * 200 + [fx.Yield]
+        assert list(map(type, core.handle(ev.Resume(), 1.0, 1))) == [fx.SessionSend] * 2
 
 
 class TestBugsInTheManager:

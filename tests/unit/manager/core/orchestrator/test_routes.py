@@ -164,6 +164,14 @@ def test_agent_that_never_reads_delays_others_only_briefly(routed):
     assert not Agent(routed, "c", manager).nodes
 
 
+def test_all_nodes_learn_the_tasks_once_a_port_is_published(routed, web):
+    stranger = Agent(routed, "c")
+    routed.slow = True
+    update_service(routed, web, "back", 2, PUBLISHED)
+    stranger.receive()
+    assert len(stranger.backends) == 2
+
+
 def test_node_leaves_a_network_with_its_last_task(routed, web):
     agent = Agent(routed, "a")
     assert agent.services[web].addresses == routed.store.service(web).addresses

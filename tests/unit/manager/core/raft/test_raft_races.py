@@ -157,17 +157,21 @@ class TestReplication:
         (sent,) = answers(group[2], api.MSG_READ_INDEX, 3, 0, context=b"r")
         assert (sent.from_, sent.to) == (3, 1)
 
-    def test_reads_need_the_confirmation_of_a_new_voter(self, make_group):
-        leader = make_group([1]).elect(1)
-        leader.node.read_index(b"alone")
-        leader.node.apply_conf_change(ConfChange(changes=[{"node_id": 2}]))
+    def test_pending_reads_need_the_quorum_of_the_new_voters(self, group):
+        leader = group[1]
+        group.isolate(3)
+        leader.node.read_index(b"old")
+        group.settle()
         leader.node.read_index(b"a")
         leader.node.read_index(b"b")
-        heartbeat = leader.work()[-1]
-        answers(leader, api.MSG_HEARTBEAT_RESP, 2, 1, context=b"garbage")
-        assert [state.request_ctx for state in leader.read_states] == [b"alone"]
-        answers(leader, api.MSG_HEARTBEAT_RESP, 2, 1, context=heartbeat.context)
-        assert [state.request_ctx for state in leader.read_states] == [b"alone", b"a", b"b"]
+        leader.node.apply_conf_change(ConfChange(changes=[{"node_id": 4}]))
+        group.settle()
+        answers(leader, api.MSG_HEARTBEAT_RESP, 4, 1, context=b"garbage")
+        assert [state.request_ctx for state in leader.read_states] == [b"old"]
+        group.heal()
+        group.tick(1)
+        group.settle()
+        assert [state.request_ctx for state in leader.read_states] == [b"old", b"a", b"b"]
 
 
 class TestSlowDisk:
