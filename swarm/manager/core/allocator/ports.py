@@ -15,7 +15,7 @@ from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
 from swarm.model.limits import CHOSEN_PORTS
 from swarm.model.messages import copy_with
-from swarm.model.networks import agent_port, registry_port
+from swarm.model.networks import agent_port, ingress_ports, registry_port
 
 FIRST, LAST = CHOSEN_PORTS[0], CHOSEN_PORTS[-1]
 _COUNT = LAST - FIRST + 1
@@ -64,8 +64,8 @@ def allocate_ports(
     for port in wanted:
         filled = copy_with(port)
         if port.publish_mode == api.PUBLISH_MODE_INGRESS and not port.published_port:
-            number = picked_before.pop((port.protocol, port.target_port), 0)
-            filled.published_port = number or next(free[port.protocol])
+            numbers = picked_before.get((port.protocol, port.target_port))
+            filled.published_port = numbers.pop(0) if numbers else next(free[port.protocol])
             taken[port_key(filled)] = None
         ports.append(filled)
     return ports
@@ -89,17 +89,15 @@ def _find_cluster_ports(view: View) -> set[PortKey]:
     return ports
 
 
-def _picked_before(current: api.Service | None, taken: Collection[PortKey]) -> dict[PortKey, int]:
-    """Map each (protocol, target port) to the service's previously allocated port."""
-    if current is None:
-        return {}
-    return {
-        (port.protocol, port.target_port): port.published_port
-        for port in current.ports
-        if port.publish_mode == api.PUBLISH_MODE_INGRESS
-        and FIRST <= port.published_port <= LAST
-        and port_key(port) not in taken
-    }
+def _picked_before(
+    current: api.Service | None, taken: Collection[PortKey]
+) -> dict[PortKey, list[int]]:
+    """Map each (protocol, target port) to the service's previously allocated ports, in order."""
+    picked: dict[PortKey, list[int]] = {}
+    for port in ingress_ports(current.ports if current is not None else ()):
+        if port.published_port in CHOSEN_PORTS and port_key(port) not in taken:
+            picked.setdefault((port.protocol, port.target_port), []).append(port.published_port)
+    return picked
 
 
 def _free_ports(

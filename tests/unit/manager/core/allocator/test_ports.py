@@ -50,6 +50,14 @@ def test_picked_port_survives_an_update() -> None:
     assert numbers(allocate_ports(view_with(current), wanted, 5, current)) == [FIRST + 6, FIRST + 5]
 
 
+@pytest.mark.parametrize("host_ips", [("", ""), ("10.0.0.1", "10.0.0.2")])
+def test_target_published_twice_keeps_both_ports(host_ips) -> None:
+    wanted = [api.PortConfig(target_port=80, host_ip=host_ip) for host_ip in host_ips]
+    picked = allocate_ports(view_with(), wanted, 0)
+    current = service("a", *picked)
+    assert allocate_ports(view_with(current), wanted, 0, current) == picked
+
+
 def test_service_can_reuse_its_own_port() -> None:
     current = service("a", api.PortConfig(target_port=80, published_port=8080))
     wanted = [api.PortConfig(target_port=81, published_port=8080)]
