@@ -244,3 +244,13 @@ def test_removing_a_migration_releases_nothing(shop):
     shop.cluster.remove_service(shop.cluster.store.service_by_name("migrate").id)
     shop.cluster.pass_time(12)
     assert shop.web_images() == ["web:1"]
+
+
+def test_stable_spec_inherits_no_failures_of_a_bad_release(cluster):
+    once = api.RestartPolicy(max_attempts=1, delay_ns=0)
+    start(cluster, cluster.spec(restart=once))
+    pause_update(cluster, cluster.spec(image="broken", restart=once))
+    cluster.obey()
+    cluster.report(*cluster.running("web"), api.TASK_STATE_FAILED)
+    cluster.obey()
+    assert revisions(cluster) == [1]

@@ -103,3 +103,22 @@ def test_new_restart_policy_applies_without_a_restart(cluster):
     cluster.pass_time(60)
     cluster.obey()
     assert len(cluster.running("c")) == 1
+
+
+def test_unstarted_container_stays_on_a_node_that_reboots(cluster):
+    """Files may have been copied into it."""
+    cluster.create_service("c", container(api.RESTART_CONDITION_ANY, unstarted=True))
+    cluster.obey()
+    [task] = cluster.tasks("c")
+    cluster.announce_shutdown(task.node_id)
+    assert cluster.tasks("c") == [task]
+
+
+def test_changed_container_stops_before_the_next_is_prepared(cluster):
+    spec = container()
+    cluster.create_service("c", spec)
+    cluster.obey()
+    spec.task.force_update = 1
+    cluster.update_service("c", spec)
+    assert not cluster.running("c")
+    assert not cluster.store.service("c").stable_revision

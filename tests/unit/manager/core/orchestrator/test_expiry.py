@@ -130,3 +130,13 @@ def test_finished_task_is_kept_until_removal_is_stored(cluster):
     assert cluster.store.task(task.id) is not None
     cluster.deliver()
     assert cluster.store.service("run") is None
+
+
+def test_update_of_a_finished_service_runs_before_removal(cluster):
+    cluster.report(run(cluster, after_ns=SECOND), api.TASK_STATE_COMPLETE)
+    cluster.now += 1
+    spec = cluster.spec(image="two")
+    spec.remove_after_ns = SECOND
+    cluster.update_service("run", spec)
+    cluster.obey()
+    assert [task.revision for task in cluster.running("run")] == [2]

@@ -205,3 +205,30 @@ def test_node_activated_during_update_is_updated_too(cluster):
     assert service.update.state == api.UPDATE_STATE_COMPLETED
     assert {t.revision for t in cluster.running("agent")} == {service.task_revision}
     assert len(cluster.running("agent")) == 3
+
+
+def test_down_node_loses_waiting_tasks_and_later_all(cluster):
+    for name in ("agent", "waiting"):
+        cluster.create_service(
+            name, cluster.spec(None, resources={"reservations": {"nano_cpus": 4_000_000_000}})
+        )
+    cluster.obey()
+    shut_down(cluster)
+    assert cluster.spread("waiting") == {"a": 1, "c": 1}
+    (task,) = cluster.store.tasks_of_node("b")
+    for seconds, state in ((24 * 3600 - 1, api.TASK_STATE_RUNNING), (1, api.TASK_STATE_ORPHANED)):
+        cluster.clock_set_s += seconds
+        cluster.run()
+        assert cluster.store.task(task.id).status.state == state
+
+
+def test_drain_does_not_renew_the_restart_attempts(cluster):
+    spec = cluster.spec(None, restart={"max_attempts": 1, "delay_ns": 0})
+    spec.task.placement.constraints.append("node.id==b")
+    cluster.create_service("agent", spec)
+    for _ in range(2):
+        cluster.report(*cluster.live("agent"), api.TASK_STATE_FAILED)
+        drain(cluster)
+        cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
+        cluster.obey()
+    assert not cluster.live("agent")

@@ -217,3 +217,89 @@ def test_reverted_update_never_starts_its_waiting_task(cluster):
     cluster.pass_time(10)
 
     assert [task.id for task in cluster.live("web")] == [old.id]
+
+
+def begin_update(cluster, order):
+    """Update a service with one replica. Return its old task and the unprepared successor."""
+    specs = [cluster.spec(1, image) for image in ("nginx", "nginx:2")]
+    for spec in specs:
+        spec.update.order = spec.rollback.order = order
+        spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
+    cluster.create_service("web", specs[0])
+    cluster.obey()
+    cluster.update_service("web", specs[1])
+    return cluster.tasks("web")
+
+
+def test_change_to_start_first_keeps_the_outgoing_task(cluster):
+    old, _ = begin_update(cluster, api.UPDATE_ORDER_STOP_FIRST)
+    update(cluster, "nginx:3")
+    cluster.report(cluster.tasks("web")[-1], api.TASK_STATE_READY)
+    assert [task.id for task in cluster.running("web")] == [old.id]
+    assert [task.revision for task in cluster.live("web")] == [1, 3]
+
+
+@pytest.mark.parametrize("order", api.UpdateOrder.values())
+def test_old_task_that_fails_during_an_update_is_let_go(cluster, order):
+    old, new = begin_update(cluster, order)
+    cluster.report(old, api.TASK_STATE_FAILED)
+    assert [(task.id, task.desired_state) for task in cluster.tasks("web")] == [
+        (old.id, api.TASK_STATE_SHUTDOWN),
+        (new.id, api.TASK_STATE_RUNNING),
+    ]
+
+
+@pytest.mark.parametrize("order", api.UpdateOrder.values())
+def test_rollback_replaces_an_old_task_that_has_just_failed(cluster, order):
+    old, _ = begin_update(cluster, order)
+    cluster.slow = True
+    cluster.report(old, api.TASK_STATE_FAILED)
+    cluster.roll_back("web")
+    cluster.drop()
+    cluster.obey()
+    assert [task.revision for task in cluster.running("web")] == [1]
+
+
+def test_outgoing_task_serves_during_its_successors_delay(cluster):
+    old, new = begin_update(cluster, api.UPDATE_ORDER_STOP_FIRST)
+    cluster.report(new, api.TASK_STATE_REJECTED)
+    cluster.pass_time(4.5)
+    assert [task.id for task in cluster.running("web")] == [old.id]
+    cluster.pass_time(0.5)
+    assert [task.revision for task in cluster.running("web")] == [2]
+
+
+@pytest.mark.parametrize("event", ["drain", "update"])
+def test_prepared_successor_that_cannot_start_stops_nothing(cluster, event):
+    cluster.create_service("web", cluster.spec())
+    cluster.obey()
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    cluster.update_service("web", cluster.spec(image="nginx:2"))
+    old, new = cluster.tasks("web")
+    cluster.slow = True
+    cluster.report(new, api.TASK_STATE_READY)
+    if event == "drain":
+        cluster.set_availability(new.node_id, api.NODE_AVAILABILITY_DRAIN)
+    else:
+        cluster.update_service("web", cluster.spec(image="nginx:3"))
+    cluster.drop()
+    assert [task.id for task in cluster.running("web")] == [old.id]
+
+
+def test_start_first_does_not_wait_for_a_stopping_task(cluster):
+    begin_update(cluster, api.UPDATE_ORDER_START_FIRST)
+    update(cluster, "nginx:3")
+    assert cluster.tasks("web")[-1].desired_state == api.TASK_STATE_RUNNING
+
+
+@pytest.mark.parametrize(
+    "second", [{"image": "nginx:2"}, {"resources": {"reservations": {"nano_cpus": 1}}}]
+)
+def test_second_update_without_a_node_reaches_one_replica(cluster, second):
+    cluster.create_service("web", cluster.spec(3))
+    cluster.obey()
+    nowhere = api.Placement(constraints=["node.id==none"])
+    cluster.update_service("web", cluster.spec(3, placement=nowhere))
+    cluster.update_service("web", cluster.spec(3, placement=nowhere, **second))
+    cluster.obey()
+    assert sorted(task.revision for task in cluster.live("web")) == [1, 1, 3]

@@ -1,5 +1,7 @@
 """Tasks that need host access run only on the nodes that allow it."""
 
+import pytest
+
 from swarm import api
 from swarm.model.messages import copy_with
 
@@ -64,3 +66,13 @@ def test_giving_a_port_an_address_replaces_the_task(cluster):
     cluster.update_service("db", closed)
     cluster.obey()
     assert old.id not in [task.id for task in cluster.live("db")]
+
+
+@pytest.mark.parametrize("replicas", [3, None])
+def test_confined_task_never_runs_as_a_plain_process(cluster, replicas):
+    cluster.change_node("a", lambda node: setattr(node.description.engine, "runtime", "process"))
+    for name, node_ids in (("confined", "bc"), ("trusted", "abc")):
+        spec = cluster.spec(replicas)
+        spec.confined = name == "confined"
+        cluster.create_service(name, spec)
+        assert list(cluster.spread(name)) == list(node_ids)

@@ -215,3 +215,24 @@ def test_removed_jobs_leave_nothing(cluster):
         is_desired_running(t) and t.status.state == api.TASK_STATE_RUNNING
         for t in cluster.store.tasks()
     )
+
+
+def test_global_job_that_gave_up_is_not_run_again(cluster):
+    spec = on_every_node(cluster)
+    spec.task.restart.condition = api.RESTART_CONDITION_NONE
+    cluster.create_service("web", spec)
+    finish(cluster, active(cluster)[0], api.TASK_STATE_FAILED)
+    assert len(cluster.tasks("web")) == 3
+
+
+def test_global_job_outlasts_a_rolling_drain_but_no_label(cluster):
+    spec = on_every_node(cluster)
+    spec.task.placement.constraints.append("node.labels.out!=yes")
+    cluster.create_service("web", spec)
+    cluster.obey()
+    rolling = api.NodeSpec(availability=api.NODE_AVAILABILITY_DRAIN, drain={"max_unavailable": 1})
+    for name in "ab":
+        cluster.change_node(name, lambda node: node.spec.MergeFrom(rolling))
+    for name in "bc":
+        cluster.change_node(name, lambda node: node.spec.annotations.labels.update(out="yes"))
+    assert cluster.spread("web") == {"a": 1}

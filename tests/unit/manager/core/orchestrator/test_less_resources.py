@@ -141,3 +141,11 @@ def test_node_shrinks_while_placement_is_in_flight(cluster):
     cluster.deliver()
     cluster.obey()
     assert cluster.spread("web") == {"": 1, "b": 1, "c": 1}
+
+
+def test_fewer_counted_resources_evict_the_surplus(cluster):
+    one, two = ([api.GenericResource(kind="licence", count=count)] for count in (1, 2))
+    report(cluster, "a", generic=two)
+    only_on_a(cluster, reserving(cluster, generic=one))
+    report(cluster, "a", generic=one)
+    assert len(cluster.running("web")) == 1

@@ -485,3 +485,12 @@ def test_restarted_agent_keeps_its_port_for_other_nodes(routed):
     report_path(routed, "a", port=0)
     agent.receive()
     assert agent.nodes["a"].data_path.port == 2378
+
+
+def test_virtual_address_gives_way_to_a_fixed_one(routed):
+    create_network(routed, "back", subnet="10.9.0.0/29")
+    web = create_service(routed, "web", "back")
+    (virtual,) = map(ip_of, routed.store.service(web).addresses)
+    spec = service_spec(routed, "web", "back", fixed_address=virtual)
+    routed.request(service.update(routed.store, web, 0, spec, ""))
+    assert addresses_of(routed.running(web)) == [f"{virtual}/29"]

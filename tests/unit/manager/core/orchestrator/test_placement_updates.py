@@ -169,3 +169,18 @@ def test_unused_placement_revisions_are_pruned(cluster):
     assert cluster.run() == 0
     assert len(cluster.store.revisions_of_service("web")) == 20
     assert not cluster.store.services_to_prune()
+
+
+def test_task_on_an_excluded_platform_is_replaced(cluster):
+    start(cluster)
+    cluster.change_node("c", lambda node: setattr(node.description.platform, "os", "linux"))
+    cluster.update_service("web", spec(cluster, platforms=[api.Platform(os="linux")]))
+    cluster.obey()
+    assert cluster.spread("web") == {"c": 3}
+
+
+def test_limit_per_node_does_not_count_other_services(cluster):
+    before = start(cluster)
+    cluster.create_service("other", cluster.spec(None))
+    cluster.update_service("web", spec(cluster, max_replicas_per_node=1))
+    assert ids_on(cluster) == before

@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator import update_status
+from swarm.manager.core.orchestrator.rebalance import Rebalancer
 from swarm.manager.core.quarantine import REASON_CHARS_MAX
 from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
@@ -236,3 +237,34 @@ def test_huge_restart_delay_stops_no_other_service(cluster):
     cluster.remove_service("forever")
     cluster.obey()
     assert cluster.tasks("forever") == []
+
+
+def test_removal_in_quarantine_waits_only_for_living_agents(cluster, plant):
+    cluster.create_service("bad", cluster.spec(4, placement={"max_replicas_per_node": 1}))
+    plant(slots, "remove_tasks", lambda *_: True)
+    cluster.remove_service("bad")
+    cluster.remove_node("c")
+    left = {task.node_id: task.desired_state for task in cluster.tasks("bad")}
+    assert left == dict.fromkeys("ab", api.TASK_STATE_REMOVE)
+
+
+@pytest.mark.parametrize(
+    "change", [{"spec": {"annotations": {"name": "y"}}}, {"description": {"hostname": "y"}}]
+)
+def test_changed_node_leaves_quarantine(cluster, plant, monkeypatch, change):
+    plant(NodeSet, "put_node", lambda _, node, *__: node.id == "x")
+    cluster.add_node("x")
+    monkeypatch.undo()
+    cluster.change_node("x", lambda node: node.MergeFrom(api.Node(**change)))
+    cluster.create_service("web", cluster.spec(4))
+    assert not cluster.store.node("x").HasField("quarantine")
+    assert "x" in cluster.spread("web")
+
+
+def test_tasks_leave_a_drained_node_that_raises(cluster, plant):
+    cluster.create_service("web", cluster.spec(3))
+    cluster.obey()
+    plant(Rebalancer, "ingest_change", lambda _, change, *__: change.row.id == "a")
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    assert cluster.store.node("a").HasField("quarantine")
+    assert set(cluster.spread("web")) == {"b", "c"}

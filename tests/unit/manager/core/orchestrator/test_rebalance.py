@@ -234,3 +234,56 @@ def test_service_with_failing_task_moves_later(cluster) -> None:
     assert not moves(cluster)
     cluster.pass_time(60)
     assert cluster.spread("web") == {"a": 2, "b": 2, "c": 2}
+
+
+@pytest.mark.parametrize("condition", [api.RESTART_CONDITION_ANY, api.RESTART_CONDITION_NONE])
+def test_move_of_an_ended_task_follows_the_restart_policy(cluster, condition) -> None:
+    create(cluster, spec_of(cluster, 4, restart={"condition": condition}))
+    new = begin_move(cluster)
+    cluster.report(cluster.store.task(new.replaces), api.TASK_STATE_COMPLETE)
+    left = [task for task in cluster.live("web") if task.slot == new.slot]
+    assert left == ([new] if condition == api.RESTART_CONDITION_ANY else [])
+
+
+def test_update_cancels_a_move(cluster) -> None:
+    create(cluster, spec_of(cluster, 4))
+    new = begin_move(cluster)
+    cluster.update_service("web", spec_of(cluster, 4, image="two"))
+    assert cluster.store.task(new.id).desired_state == api.TASK_STATE_REMOVE
+    assert len(cluster.running("web")) == 4
+
+
+def test_moves_respect_paused_nodes_and_constraints(cluster) -> None:
+    create(cluster, spec_of(cluster, 8, placement={"constraints": ["node.id!=d"]}))
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    for name in "cd":
+        cluster.add_node(name)
+    cluster.pass_time(AFTER_S)
+    assert cluster.spread("web") == {"a": 4, "b": 2, "c": 2}
+
+
+def test_new_zone_gets_a_task_although_no_node_has_two(cluster) -> None:
+    zones = {"preferences": [{"spread_descriptor": "node.labels.zone"}]}
+    create(cluster, spec_of(cluster, 2, placement=zones))
+    assert begin_move(cluster).node_id == "c"
+
+
+def test_nothing_moves_while_an_update_is_monitored(cluster) -> None:
+    create(cluster, spec_of(cluster, 4))
+    spec = spec_of(cluster, 4, image="two")
+    spec.update.monitor_ns = 2 * AFTER_S * 1_000_000_000
+    cluster.update_service("web", spec)
+    cluster.obey()
+    cluster.add_node("c")
+    cluster.pass_time(AFTER_S)
+    assert not moves(cluster)
+    assert "its update isn't finished" in reasons(cluster)
+
+
+def test_task_that_serves_before_it_is_healthy_stays(cluster) -> None:
+    spec = spec_of(cluster, 4, "auto")
+    spec.task.container.health_is_advisory = True
+    create(cluster, spec, health="healthy")
+    cluster.add_node("c")
+    cluster.pass_time(AFTER_S)
+    assert not moves(cluster)

@@ -145,3 +145,11 @@ def test_service_scaled_to_zero_stays_empty_after_failover(cluster):
     cluster.set_availability(task.node_id, api.NODE_AVAILABILITY_PAUSE)
     cluster.obey()
     assert cluster.tasks("web") == []
+
+
+def test_scaling_down_first_removes_tasks_without_a_node(cluster):
+    cluster.create_service("web", cluster.spec(7, placement={"max_replicas_per_node": 2}))
+    cluster.obey()
+    before = cluster.running("web")
+    cluster.scale("web", 6)
+    assert cluster.tasks("web") == before

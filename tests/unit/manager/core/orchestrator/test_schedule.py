@@ -364,3 +364,66 @@ def test_run_by_hand_obeys_the_overlap_label(jobs):
     jobs.run_by_hand()
     jobs.run_by_hand()
     assert (jobs.row.run.number, len(jobs.working())) == (2, 1)
+
+
+@pytest.mark.parametrize("total", [2, None])
+def test_run_fails_once_its_other_replicas_have_ended(jobs, total):
+    spec = job(total=total)
+    spec.task.restart.condition = api.RESTART_CONDITION_NONE
+    jobs.deploy(spec)
+    jobs.run_by_hand()
+    failed = jobs.working()[0]
+    jobs.report(failed, FAILED)
+    jobs.set_availability(failed.node_id, api.NODE_AVAILABILITY_PAUSE)
+    jobs.set_clock("2027-01-01T00:01:01Z")
+    jobs.obey()
+    assert (jobs.row.run.number, jobs.row.run.state) == (1, api.RUN_STATE_RUNNING)
+    jobs.finish()
+    assert jobs.row.run.state == api.RUN_STATE_FAILED
+
+
+def test_global_run_does_not_wait_for_a_drained_node(jobs):
+    jobs.deploy(job(total=None))
+    jobs.run_by_hand()
+    jobs.set_availability("b", api.NODE_AVAILABILITY_DRAIN)
+    jobs.finish()
+    assert jobs.row.run.state == api.RUN_STATE_SUCCEEDED
+
+
+@pytest.mark.parametrize(("total", "reason"), [(None, "is down"), (1, "no suitable node")])
+def test_run_on_a_down_node_fails_when_the_next_is_due(jobs, total, reason):
+    jobs.deploy(job(total=total))
+    jobs.run_by_hand()
+    for name in "ab":
+        jobs.say_goodbye(name)
+    jobs.set_clock("2027-01-01T00:01:01Z")
+    jobs.obey()
+    assert reason in jobs.row.schedule.previous_run.reason
+
+
+def test_deployment_at_a_due_time_loses_no_run(jobs):
+    jobs.deploy(job())
+    jobs.set_clock("2027-01-01T00:01:01Z")
+    jobs.deploy(job(image="v2"))
+    assert [task.revision for task in jobs.working()] == [2]
+
+
+def test_removing_the_schedule_replaces_an_active_run(jobs):
+    jobs.deploy(job())
+    jobs.run_by_hand()
+    plain = job(image="v2")
+    plain.annotations.labels.clear()
+    jobs.deploy(plain)
+    assert [task.revision for task in jobs.working()] == [2]
+    assert jobs.row.run == api.Run(number=1)
+
+
+def test_job_removed_while_its_run_begins_is_forgotten(jobs):
+    jobs.deploy(job())
+    jobs.slow = True
+    jobs.run_by_hand()
+    jobs.deploy(job(image="v2"))
+    jobs.remove_service(jobs.row.id)
+    jobs.deliver()
+    assert not jobs.store.tasks()
+    assert not jobs.failures

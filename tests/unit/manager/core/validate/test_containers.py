@@ -139,10 +139,11 @@ def test_restart_stops_the_old_task_with_its_options(docker):
     assert [task.id != old.id for task in docker.running("c")] == [True]
 
 
-def test_stop_during_a_start_fails_the_start(docker):
+@pytest.mark.parametrize("stop", [Docker.stop, lambda docker: docker.scale("c", 0)])
+def test_stop_during_a_start_fails_the_start(docker, stop):
     docker.create()
     docker.start()
-    docker.stop()
+    stop(docker)
     docker.pass_time(60)
     assert docker.store.service("c").start_error == "it was stopped"
     assert not docker.live("c")
@@ -227,3 +228,13 @@ def test_invalid_requests_are_rejected(docker):
         docker.stop("web", signal="NONE")
     with pytest.raises(InvalidRequest, match="not found"):
         docker.stop("nosuch")
+
+
+@pytest.mark.parametrize("field", ["err", "message"])
+def test_failed_start_reports_its_own_error(docker, field):
+    docker.report(docker.run_container(restart=NEVER), api.TASK_STATE_FAILED)
+    docker.start()
+    status = api.TaskStatus(state=api.TASK_STATE_REJECTED, **{field: "no such file"})
+    change = api.TaskStatusChange(task_id=docker.tasks("c")[-1].id, status=status)
+    docker.send(api.Transaction(changes=[api.Change(task_status=change)]))
+    assert docker.store.service("c").start_error == "no such file"
