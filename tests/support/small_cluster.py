@@ -37,6 +37,8 @@ class SmallCluster:
         # Maps a service name to the anonymous volumes and local folders that its tasks report.
         self.unnamed_data: dict[str, list[str]] = {}
         self.notices: list[str] = []
+        # The quarantine would hide exceptions, so they are raised unless a test expects them.
+        self.expects_failures = False
         self.failures: list[Failure] = []
         self.largest_proposal = 0
         # These are called with the changes of each log entry.
@@ -90,6 +92,8 @@ class SmallCluster:
         output = self.reconciler.handle(changes, self.store, self.now, self.now_ns)
         self.notices += output.notices
         self.failures += output.failures
+        if output.failures and not self.expects_failures:
+            raise AssertionError(output.failures[0].reason) from output.failures[0].error
         return output
 
     def commit(self, output: ReconcilerOutput) -> int:

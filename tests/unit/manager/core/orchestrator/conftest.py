@@ -28,4 +28,3 @@ def routed(cluster):
     create_network(cluster, "ingress", ingress=True)
     yield cluster
     cluster.store.check()
-    assert not cluster.failures

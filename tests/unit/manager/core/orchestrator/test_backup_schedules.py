@@ -175,6 +175,7 @@ def test_transfer_that_raises_is_tried_only_once(blog, monkeypatch) -> None:
         raise ValueError
 
     monkeypatch.setattr(phases, "advance_set", fail)
+    blog.expects_failures = True
     key = begin(blog, "backup", "g_data")
     blog.change_target(schedule="manual")
     assert tried == [key]

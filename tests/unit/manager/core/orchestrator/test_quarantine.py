@@ -16,6 +16,12 @@ GOOD = ("web", "api", "db")
 
 
 @pytest.fixture
+def cluster(cluster):
+    cluster.expects_failures = True
+    return cluster
+
+
+@pytest.fixture
 def plant(monkeypatch):
     """Make a function raise an exception when it processes the service named "bad"."""
 
@@ -167,9 +173,7 @@ def test_removed_service_is_cleared_despite_exception(cluster, plant):
     assert cluster.tasks("bad") == []
 
 
-def test_many_failing_services_do_not_block_other_updates(new_cluster, plant):
-    cluster = new_cluster()
-    cluster.add_node("a")
+def test_many_failing_services_do_not_block_other_updates(cluster, plant):
     plant(Scheduler, "_choose_nodes", lambda _, __, key, *___: key.service_id.startswith("bad"))
     for number in range(60):
         cluster.create_service(f"bad{number}", cluster.spec(replicas=1))
@@ -222,7 +226,7 @@ def test_task_of_an_unknown_service_causes_no_failure(cluster):
         lambda draft: draft.create(api.Task(id="t", service_id="gone", node_id="nowhere"))
     )
     cluster.obey()
-    assert cluster.tasks("gone") == []
+    assert cluster.tasks("gone") == cluster.failures == []
 
 
 def test_huge_restart_delay_stops_no_other_service(cluster):

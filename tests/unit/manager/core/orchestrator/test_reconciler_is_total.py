@@ -28,6 +28,7 @@ def think(cluster, changes=(), turns=15):
 @pytest.mark.parametrize("seed", range(10))
 def test_any_stored_state_is_reconciled_and_removable(new_cluster, seed):
     cluster = new_cluster(seed, changes=20, slots=20)
+    cluster.expects_failures = True
     cluster.add_node("a")
     some, sessions = Transactions(seed, cluster.store), Sessions()
     for _ in range(25):

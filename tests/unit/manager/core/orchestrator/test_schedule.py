@@ -426,4 +426,3 @@ def test_job_removed_while_its_run_begins_is_forgotten(jobs):
     jobs.remove_service(jobs.row.id)
     jobs.deliver()
     assert not jobs.store.tasks()
-    assert not jobs.failures
