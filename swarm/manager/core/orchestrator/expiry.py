@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import precondition
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
+from swarm.model.tasks import SlotKey, is_desired_running
 from swarm.model.updates import is_paused
 
 
@@ -63,11 +63,8 @@ def _finished_at_ns(
             (task.meta.updated_at_ns for task in tasks[-1:] if task.HasField("stop")), default=0
         )
     occupant = slots.current_task(ctx, tasks)
-    is_over = (
-        occupant is not None
-        and not is_desired_running(occupant)
-        and is_terminal(occupant)
-        # A task with an old spec won't be replaced while the service's update is paused.
-        and (occupant.revision == service.task_revision or is_paused(service))
-    )
-    return occupant.meta.updated_at_ns if occupant is not None and is_over else None
+    if occupant is None or is_desired_running(occupant):
+        return None
+    # A task with an old spec won't be replaced while the service's update is paused.
+    is_over = occupant.revision == service.task_revision or is_paused(service)
+    return occupant.meta.updated_at_ns if is_over else None

@@ -51,11 +51,12 @@ def reconcile_slot(
     """
     node = ctx.draft.node(key.node_id)
     slots.clean_up_stopped(ctx, tasks)
-    if not node_rules.keeps_tasks(node, ctx.demand(service.id, ctx.target_revision(key))):
+    demand = ctx.demand(service.id, ctx.target_revision(key))
+    if node is None or not node_rules.keeps_tasks(node, demand):
         slots.stop_tasks(ctx, tasks)
-    elif node is not None and is_down(node):
+    elif is_down(node):
         _reconcile_down_node(ctx, tasks)
-    elif node is not None:
+    else:
         _reconcile_up_node(ctx, service, spec, key, intent, node, tasks)
 
 

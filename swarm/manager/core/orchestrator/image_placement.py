@@ -83,7 +83,6 @@ class ImagePlacement(Controller):
     def _place_image(self, draft: Draft, image_id: str) -> None:
         image = draft.image(image_id)
         if image is None:
-            self._under_replicated.pop(image_id, None)
             return
         node_ids = choose_nodes(image, _find_candidates(draft, image))
         if len(node_ids) < COPIES:
@@ -120,8 +119,6 @@ def _find_candidates(view: View, image: api.Image) -> dict[str, api.Node]:
 def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
     """Return the ids of the nodes that should store the image, in order of preference."""
     kept = [node_id for node_id in image.keeper_node_ids if node_id in nodes][:COPIES]
-    if len(kept) == COPIES:
-        return kept
 
     def preference(node: api.Node) -> tuple[bool, bool, bytes]:
         has_it = image.id in node.description.images.digests

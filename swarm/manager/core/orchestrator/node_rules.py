@@ -31,12 +31,6 @@ def is_rolling_drain(node: api.Node | None) -> bool:
     )
 
 
-def is_immediate_drain(node: api.Node | None) -> bool:
-    """Return True if the node is draining without waiting for replacement tasks."""
-    drains = node is not None and node.spec.availability == api.NODE_AVAILABILITY_DRAIN
-    return drains and not is_rolling_drain(node)
-
-
 def keeps_tasks(node: api.Node | None, demand: Demand) -> bool:
     """Return True if the node exists, isn't draining and meets the placement constraints.
 

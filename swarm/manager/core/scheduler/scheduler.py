@@ -485,7 +485,7 @@ def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]
         of_service.setdefault(key.service_id, []).append(key)
     for service_id, together in of_service.items():
         service = view.service(service_id)
-        if service is not None and len(together) > 1:
+        if service is not None:
             wanted_now = service.task_revision
             together.sort(key=lambda key: key.revision != wanted_now)
     return list(chain.from_iterable(of_service.values()))
