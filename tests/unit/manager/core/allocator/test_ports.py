@@ -58,6 +58,15 @@ def test_target_published_twice_keeps_both_ports(host_ips) -> None:
     assert allocate_ports(view_with(current), wanted, 0, current) == picked
 
 
+@pytest.mark.parametrize(
+    ("number", "mode"), [(8080, api.PUBLISH_MODE_INGRESS), (LAST, api.PUBLISH_MODE_HOST)]
+)
+def test_port_that_was_not_picked_is_given_up(number, mode) -> None:
+    current = service("a", api.PortConfig(target_port=80, published_port=number, publish_mode=mode))
+    wanted = [api.PortConfig(target_port=80)]
+    assert numbers(allocate_ports(view_with(current), wanted, 0, current)) == [FIRST]
+
+
 def test_service_can_reuse_its_own_port() -> None:
     current = service("a", api.PortConfig(target_port=80, published_port=8080))
     wanted = [api.PortConfig(target_port=81, published_port=8080)]

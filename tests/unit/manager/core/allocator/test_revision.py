@@ -104,3 +104,16 @@ def test_other_endpoint_mode_replaces_the_tasks(shop):
     changed = spec("web", "v1", 3, endpoint={"mode": api.ENDPOINT_MODE_DNSRR})
     shop.request(service.update(shop.store, shop.row().id, 0, changed, "ann"))
     assert [task.revision for task in shop.running(shop.row().id)] == [2] * 3
+
+
+def test_new_restart_policy_replaces_a_services_tasks(shop):
+    before = {task.id for task in shop.running(shop.row().id)}
+    shop.deploy(spec("web", "v1", 3, task={"restart": {"max_attempts": 3}}), seconds=0)
+    assert before.isdisjoint(task.id for task in shop.running(shop.row().id))
+
+
+def test_return_to_a_spec_in_another_order_keeps_its_tasks(shop):
+    shop.stuck_images.add("v3")
+    for image, env in (("v2", ["A=1", "B=2"]), ("v3", []), ("v2", ["B=2", "A=1"])):
+        shop.deploy(spec("web", image, 3, task={"container": {"env": env}}), seconds=0)
+    assert [task.revision for task in shop.running(shop.row().id)] == [2] * 3

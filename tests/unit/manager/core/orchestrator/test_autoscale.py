@@ -271,3 +271,12 @@ def test_database_cannot_get_several_writers() -> None:
         spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
     with pytest.raises(InvalidRequest, match="can't have 8 replicas"):
         Loaded(plain).deploy(scaled)
+
+
+def test_higher_maximum_ends_a_shortage() -> None:
+    cluster = Loaded(spec_of(max="2", **{"down-after": "2s"}))
+    cluster.serve(0.8, 12)
+    assert cluster.row.needs_more_replicas
+    cluster.deploy(spec_of(max="4", **{"down-after": "2s"}))
+    assert not cluster.row.needs_more_replicas
+    assert cluster.serve(0.8, 6) == [2, 4]

@@ -303,3 +303,21 @@ def test_second_update_without_a_node_reaches_one_replica(cluster, second):
     cluster.update_service("web", cluster.spec(3, placement=nowhere, **second))
     cluster.obey()
     assert sorted(task.revision for task in cluster.live("web")) == [1, 1, 3]
+
+
+@pytest.mark.parametrize(
+    ("state", "desired"),
+    [
+        (api.TASK_STATE_PREPARING, api.TASK_STATE_RUNNING),
+        (api.TASK_STATE_STARTING, api.TASK_STATE_READY),
+    ],
+)
+def test_wait_for_a_stop_ends_only_if_no_process_can_exist(cluster, state, desired):
+    cluster.create_service("web", cluster.spec())
+    cluster.report(*cluster.tasks("web"), state)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    for seconds, expected in ((59, api.TASK_STATE_READY), (1, desired)):
+        cluster.now += seconds
+        cluster.reconciler.extend_deadlines(seconds)
+        cluster.run()
+        assert [task.desired_state for task in cluster.live("web")] == [expected]

@@ -99,3 +99,12 @@ def test_new_image_expires_only_old_unused_dangling_ones() -> None:
         keepers.ingest_change(changes[0], store, 0.0)
         keepers.run_pass(Mock(draft=(draft := Draft(store)), now_ns=now_ns))
         assert [change.row.id for change in draft.changes()] == expired
+
+
+def test_image_remembers_its_keeper_while_no_node_is_up(cluster) -> None:
+    cluster.change_node("a", lambda row: row.MergeFrom(node("a", IMAGE)))
+    cluster.slow = True
+    cluster.propose(lambda draft: draft.create(api.Image(id=IMAGE)))
+    cluster.drop()
+    cluster.say_goodbye("a")
+    assert cluster.store.image(IMAGE).keeper_node_ids == ["a"]

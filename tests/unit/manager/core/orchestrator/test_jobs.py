@@ -236,3 +236,24 @@ def test_global_job_outlasts_a_rolling_drain_but_no_label(cluster):
     for name in "bc":
         cluster.change_node(name, lambda node: node.spec.annotations.labels.update(out="yes"))
     assert cluster.spread("web") == {"a": 1}
+
+
+def test_late_completion_survives_the_shortest_history(cluster):
+    cluster.keep_tasks(1)
+    cluster.create_service("web", job(cluster, total=1))
+    cluster.obey()
+    (first,) = active(cluster)
+    cluster.say_goodbye(first.node_id)
+    finish(cluster, first)
+    cluster.obey()
+    assert (completed(cluster), active(cluster)) == ([(1, "")], [])
+
+
+def test_task_that_completes_during_its_eviction_is_not_rerun(cluster):
+    cluster.create_service("web", job(cluster, total=1))
+    (first,) = active(cluster)
+    cluster.slow = True
+    cluster.say_goodbye(first.node_id)
+    finish(cluster, first)
+    cluster.deliver()
+    assert [task.id for task in cluster.tasks("web")] == [first.id]

@@ -494,3 +494,18 @@ def test_virtual_address_gives_way_to_a_fixed_one(routed):
     spec = service_spec(routed, "web", "back", fixed_address=virtual)
     routed.request(service.update(routed.store, web, 0, spec, ""))
     assert addresses_of(routed.running(web)) == [f"{virtual}/29"]
+
+
+def test_virtual_address_of_another_service_cannot_be_fixed(routed):
+    create_network(routed, "back", subnet="10.9.0.0/29")
+    (virtual,) = routed.store.service(create_service(routed, "web", "back")).addresses
+    with pytest.raises(InvalidRequest, match="already in use by service web"):
+        create_fixed(routed, ip=ip_of(virtual))
+
+
+def test_update_frees_the_previous_fixed_address(routed):
+    create_network(routed, "back", subnet="10.9.0.0/24")
+    db = create_fixed(routed)
+    spec = service_spec(routed, "db", "back", fixed_address="10.9.0.6")
+    routed.request(service.update(routed.store, db, 0, spec, ""))
+    assert addresses_of(routed.tasks(create_fixed(routed, "other"))) == ["10.9.0.5/24"]

@@ -288,3 +288,23 @@ def test_late_report_repeats_no_container_without_restart(cluster):
     cluster.report(old, api.TASK_STATE_FAILED)
     cluster.pass_time(10)
     assert [task.id for task in cluster.tasks("db")] == [old.id]
+
+
+def test_update_reaches_a_container_that_ended_in_an_outage(cluster):
+    spec = new_container_spec()
+    spec.task.MergeFrom(pinned().task)
+    spec.task.restart.condition = api.RESTART_CONDITION_NONE
+    old = strand(cluster, spec)
+    spec.task.force_update = 1
+    cluster.update_service("db", spec)
+    new = cluster.tasks("db")[-1]
+    cluster.report(old, api.TASK_STATE_COMPLETE)
+    come_back(cluster)
+    assert desired(cluster) == [new.id]
+
+
+def test_stranded_task_is_given_up_after_a_day(cluster):
+    old = strand(cluster)
+    cluster.clock_set_s += 24 * 3600
+    cluster.run()
+    assert cluster.store.task(old.id).status.state == api.TASK_STATE_ORPHANED

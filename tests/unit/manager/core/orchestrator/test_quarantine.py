@@ -3,10 +3,11 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.allocator.revision import same_revision
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.rebalance import Rebalancer
-from swarm.manager.core.quarantine import REASON_CHARS_MAX
+from swarm.manager.core.quarantine import REASON_CHARS_MAX, Failure
 from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.scheduler.scheduler import Scheduler
@@ -272,3 +273,25 @@ def test_tasks_leave_a_drained_node_that_raises(cluster, plant):
     cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
     assert cluster.store.node("a").HasField("quarantine")
     assert set(cluster.spread("web")) == {"b", "c"}
+
+
+def test_dropped_mark_returns_and_same_spec_lifts_it(cluster):
+    cluster.create_service("web", cluster.spec())
+    failure = Failure((api.TABLE_SERVICE, "web"), "", ValueError(), is_new=True)
+    cluster.reconciler.quarantine_objects([failure, failure])
+    cluster.slow = True
+    cluster.report(*cluster.tasks("web"), api.TASK_STATE_SHUTDOWN)
+    cluster.drop()
+    marked = cluster.store.service("web")
+    assert (marked.HasField("quarantine"), len(cluster.failures)) == (True, 1)
+    cluster.propose(lambda draft: draft.replace(same_revision(draft, marked, cluster.spec())))
+    cluster.pass_time(5)
+    assert cluster.running("web")
+
+
+def test_quarantine_leaves_other_waiting_tasks_queued(cluster, plant):
+    for name in ("bad", "web"):
+        cluster.create_service(name, cluster.spec(placement={"constraints": ["node.id==d"]}))
+    in_scheduler(plant)
+    cluster.add_node("d")
+    assert (cluster.spread("bad"), cluster.spread("web")) == ({"": 1}, {"d": 1})

@@ -169,10 +169,8 @@ def test_zones_are_compared_before_nodes(cluster) -> None:
     assert cluster.spread("web") == dict.fromkeys("abcd", 2)
 
 
-def test_flapping_or_full_node_gets_no_task(cluster) -> None:
-    reserved = api.ResourceRequirements(reservations=api.Resources(nano_cpus=1_000_000_000))
-    create(cluster, spec_of(cluster, 6, resources=reserved))
-    cluster.add_node("small", cpus=0.5)
+def test_flapping_node_gets_no_task(cluster) -> None:
+    create(cluster, spec_of(cluster, 6))
     cluster.add_node("c")
     for _ in range(3):
         cluster.pass_time(AFTER_S - 1)
@@ -253,6 +251,26 @@ def test_update_cancels_a_move(cluster) -> None:
     assert len(cluster.running("web")) == 4
 
 
+def test_full_node_gets_no_task(cluster) -> None:
+    create(cluster, spec_of(cluster, 4, resources={"reservations": {"nano_cpus": 1_000_000_000}}))
+    cluster.add_node("small", cpus=0.5)
+    cluster.slow = True  # The task would be evicted again, and leave no trace.
+    cluster.pass_time(AFTER_S)
+    assert not cluster.in_flight
+
+
+def test_nothing_moves_while_a_task_is_starting(cluster) -> None:
+    cluster.create_service("web", spec_of(cluster, 4))
+    for task in cluster.live("web")[1:]:
+        cluster.report(task, RUNNING)
+    cluster.add_node("c")
+    for _ in range(AFTER_S):
+        cluster.now += 1
+        for name in "abc":
+            cluster.revive(name)
+    assert not moves(cluster)
+
+
 def test_moves_respect_paused_nodes_and_constraints(cluster) -> None:
     create(cluster, spec_of(cluster, 8, placement={"constraints": ["node.id!=d"]}))
     cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
@@ -280,10 +298,27 @@ def test_nothing_moves_while_an_update_is_monitored(cluster) -> None:
     assert "its update isn't finished" in reasons(cluster)
 
 
-def test_task_that_serves_before_it_is_healthy_stays(cluster) -> None:
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"task": {"container": {"health_is_advisory": True}}},
+        {"task": {"networks": [{"network_id": "host"}]}},
+        {"endpoint": {"ports": [{"target_port": 80, "publish_mode": api.PUBLISH_MODE_HOST}]}},
+    ],
+)
+def test_task_stays_if_a_move_would_lose_requests(cluster, fields) -> None:
     spec = spec_of(cluster, 4, "auto")
-    spec.task.container.health_is_advisory = True
+    spec.MergeFrom(api.ServiceSpec(**fields))
     create(cluster, spec, health="healthy")
     cluster.add_node("c")
     cluster.pass_time(AFTER_S)
     assert not moves(cluster)
+
+
+def test_moved_task_that_fails_is_restarted(cluster) -> None:
+    create(cluster, spec_of(cluster, 4, restart={"delay_ns": 0}))
+    new = begin_move(cluster)
+    for state in (RUNNING, api.TASK_STATE_FAILED):
+        cluster.report(new, state)
+    cluster.obey()
+    assert len(cluster.running("web")) == 4

@@ -151,3 +151,57 @@ def test_decisions_do_not_depend_on_hash_seed():
     ]
     assert told[0]
     assert told[0] == told[1] == told[2]
+
+
+def test_pass_without_changes_asks_for_the_next_one(new_cluster):
+    cluster = new_cluster(slots=1, changes=1)
+    cluster.add_node("a")
+    cluster.create_service("web", cluster.spec(5))
+    cluster.create_service("picky", cluster.spec(placement={"constraints": ["node.labels.x!=1"]}))
+    cluster.obey()
+    cluster.change_node("a", lambda node: node.spec.annotations.labels.update(x="1"))
+    assert not cluster.running("picky")
+
+
+def test_waiting_tasks_are_placed_in_passes_despite_a_drop(new_cluster):
+    cluster = new_cluster(changes=2)
+    cluster.add_node("a")
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    for name in ("web", "api"):
+        cluster.create_service(name, cluster.spec(6))
+    cluster.scale("web", 5)
+    cluster.slow = True
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
+    cluster.drop()
+    assert (cluster.spread("web"), cluster.spread("api")) == ({"a": 5}, {"a": 6})
+    assert cluster.largest_proposal <= 4, "two tasks and two reasons"
+
+
+def test_reservations_are_unknown_until_they_are_counted(new_cluster):
+    cluster = new_cluster(counted=1)
+    cluster.add_node("a")
+    reserved = api.Resources(nano_cpus=5, memory_bytes=7)
+    cluster.create_service("web", cluster.spec(resources={"reservations": reserved}))
+    cluster.fail_over()
+    assert cluster.reconciler.reserved_resources("a") is None
+    cluster.run()
+    assert cluster.reconciler.reserved_resources("a") == reserved
+    assert cluster.reconciler.reserved_resources("unknown") is None
+
+
+def test_new_leader_empties_a_node_that_shuts_down(cluster):
+    cluster.create_service("web", cluster.spec(3))
+    cluster.obey()
+    cluster.slow = True
+    cluster.announce_shutdown("a")
+    cluster.fail_over()
+    cluster.run()
+    assert set(cluster.spread("web")) == {"b", "c"}
+
+
+def test_dropped_pruning_is_repeated(cluster):
+    cluster.create_service("web", cluster.spec(0))
+    cluster.slow = True
+    cluster.remove_service("web")
+    cluster.drop()
+    assert not cluster.store.revisions_of_service("web")

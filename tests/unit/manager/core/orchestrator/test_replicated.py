@@ -153,3 +153,11 @@ def test_scaling_down_first_removes_tasks_without_a_node(cluster):
     before = cluster.running("web")
     cluster.scale("web", 6)
     assert cluster.tasks("web") == before
+
+
+def test_replicas_with_an_ingress_port_share_nodes(cluster):
+    spec = cluster.spec(6)
+    spec.endpoint.ports.add(target_port=80, published_port=80)
+    spec.endpoint.ports.add(target_port=81, publish_mode=api.PUBLISH_MODE_HOST)
+    cluster.create_service("web", spec)
+    assert cluster.spread("web") == {"a": 2, "b": 2, "c": 2}

@@ -426,3 +426,12 @@ def test_job_removed_while_its_run_begins_is_forgotten(jobs):
     jobs.remove_service(jobs.row.id)
     jobs.deliver()
     assert not jobs.store.tasks()
+
+
+def test_late_completion_on_a_lost_node_ends_the_run(jobs):
+    jobs.deploy(job())
+    jobs.run_by_hand()
+    (first,) = jobs.working()
+    jobs.say_goodbye(first.node_id)
+    jobs.report(first, COMPLETE)
+    assert jobs.row.run.state == api.RUN_STATE_SUCCEEDED

@@ -7,7 +7,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
 from swarm.manager.core.validate import containers
 from swarm.model.containers import is_stopped, new_container_spec
-from tests.support.small_cluster import SECOND, SmallCluster
+from tests.support.small_cluster import CPU, SECOND, SmallCluster
 
 ALWAYS, NEVER = api.RESTART_CONDITION_ANY, api.RESTART_CONDITION_NONE
 
@@ -238,3 +238,39 @@ def test_failed_start_reports_its_own_error(docker, field):
     change = api.TaskStatusChange(task_id=docker.tasks("c")[-1].id, status=status)
     docker.send(api.Transaction(changes=[api.Change(task_status=change)]))
     assert docker.store.service("c").start_error == "no such file"
+
+
+def test_new_leader_finishes_a_start_that_succeeded(docker):
+    docker.create()
+    docker.start()
+    docker.slow = True
+    docker.obey()
+    docker.fail_over()
+    docker.run()
+    assert not docker.store.service("c").transition
+
+
+def test_restart_waits_for_the_room_of_a_slow_old_task(docker):
+    docker.run_container(task={"resources": {"reservations": {"nano_cpus": 4 * CPU}}})
+    docker.start(restart=api.StopOptions(grace_ns=60 * SECOND))
+    docker.now += 11
+    docker.revive("a")
+    docker.obey()
+    assert docker.running("c")
+
+
+def test_slow_pull_fails_no_start_and_stop_is_no_error(docker):
+    docker.create()
+    docker.start()
+    docker.now += 11
+    docker.revive("a")
+    docker.obey()
+    docker.stop()
+    assert not docker.store.service("c").start_error
+
+
+def test_stopped_container_of_a_removed_node_is_orphaned(docker):
+    docker.run_container()
+    docker.stop()
+    docker.remove_node("a")
+    assert [task.status.state for task in docker.tasks("c")] == [api.TASK_STATE_ORPHANED]
