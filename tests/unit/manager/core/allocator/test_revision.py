@@ -3,7 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.store.retention import KEPT_REVISIONS
 from swarm.manager.core.validate import service
+from swarm.model.messages import copy_with
 from swarm.model.updates import has_canary, is_canary_waiting, is_paused
 from tests.unit.manager.core.orchestrator.test_canary import Trial, web
 from tests.unit.manager.core.validate.test_releases import spec
@@ -51,7 +53,8 @@ def test_spec_that_is_still_monitored_is_no_fallback(shop):
 @pytest.mark.parametrize("setting", ["update", "rollback"])
 def test_new_update_settings_resume_a_paused_update(shop, setting):
     pause_after_last_replica(shop, restart_s=0)
-    tolerant = spec("web", "v2", 3, **{setting: {"max_failure_ratio": 0.5}})
+    tolerant = copy_with(shop.store.current_spec(shop.row().id))
+    getattr(tolerant, setting).max_failure_ratio = 0.5
     shop.update_service(shop.row().id, tolerant)
     assert not is_paused(shop.row())
 
@@ -117,3 +120,13 @@ def test_return_to_a_spec_in_another_order_keeps_its_tasks(shop):
     for image, env in (("v2", ["A=1", "B=2"]), ("v3", []), ("v2", ["B=2", "A=1"])):
         shop.deploy(spec("web", image, 3, task={"container": {"env": env}}), seconds=0)
     assert [task.revision for task in shop.running(shop.row().id)] == [2] * 3
+
+
+def test_tasks_never_get_a_revision_that_is_being_pruned(shop):
+    shop.create_service("idle", shop.spec(0, "first"))
+    shop.slow = True
+    for image in (*range(KEPT_REVISIONS), "first"):
+        shop.update_service("idle", shop.spec(0, str(image)))
+    shop.deliver()
+    assert shop.store.spec("idle", 1) is None
+    assert shop.store.spec("idle", shop.store.service("idle").task_revision) is not None

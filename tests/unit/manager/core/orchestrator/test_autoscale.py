@@ -278,5 +278,5 @@ def test_higher_maximum_ends_a_shortage() -> None:
     cluster.serve(0.8, 12)
     assert cluster.row.needs_more_replicas
     cluster.deploy(spec_of(max="4", **{"down-after": "2s"}))
-    assert not cluster.row.needs_more_replicas
+    assert (cluster.row.needs_more_replicas, cluster.row.scaling_reason) == (False, "")
     assert cluster.serve(0.8, 6) == [2, 4]

@@ -184,3 +184,15 @@ def test_limit_per_node_does_not_count_other_services(cluster):
     cluster.create_service("other", cluster.spec(None))
     cluster.update_service("web", spec(cluster, max_replicas_per_node=1))
     assert ids_on(cluster) == before
+
+
+def test_new_rules_try_a_task_again_that_has_just_given_up(cluster):
+    never = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
+    cluster.create_service("web", cluster.spec(restart=never))
+    cluster.slow = True
+    cluster.report(*cluster.tasks("web"), api.TASK_STATE_FAILED)
+    cluster.update_service(
+        "web", cluster.spec(restart=never, placement={"constraints": ["node.id!=c"]})
+    )
+    cluster.deliver()
+    assert [task.revision for task in cluster.tasks("web")] == [1, 2]

@@ -330,3 +330,12 @@ def test_first_failure_stays_in_the_history(cluster):
     (slot,) = explain(cluster.store, api.ExplainRequest(service="web"), cluster.now_ns).failing
     assert (slot.failures, slot.failing_since_ns, slot.first_task_id) == (8, began_ns, first.id)
     assert len(cluster.tasks("web")) == 5
+
+
+def test_failed_task_of_a_removed_node_is_not_run_again(cluster):
+    task = start(cluster, condition=api.RESTART_CONDITION_NONE)
+    cluster.slow = True
+    end(cluster, api.TASK_STATE_FAILED)
+    cluster.remove_node(task.node_id)
+    cluster.drop()
+    assert [task.status.state for task in cluster.tasks("web")] == [api.TASK_STATE_FAILED]
