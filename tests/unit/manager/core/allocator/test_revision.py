@@ -130,3 +130,33 @@ def test_tasks_never_get_a_revision_that_is_being_pruned(shop):
     shop.deliver()
     assert shop.store.spec("idle", 1) is None
     assert shop.store.spec("idle", shop.store.service("idle").task_revision) is not None
+
+
+def test_stopped_service_starts_without_a_canary(shop):
+    shop.deploy(web("v1", 0), seconds=0)
+    shop.deploy(web("v2", 3), seconds=0)
+    assert shop.versions() == ["v2"] * 3
+
+
+def test_new_placement_rules_bind_only_the_canary(shop):
+    shop.deploy(web("v1", 3, task={"placement": {"constraints": ["node.id==a"]}}), seconds=0)
+    assert sorted(task.revision for task in shop.running(shop.row().id)) == [1, 1, 2]
+
+
+def test_newer_canary_is_a_new_update(shop):
+    shop.deploy(web("v2", 3), seconds=1)
+    shop.deploy(web("v3", 3), seconds=0)
+    assert shop.row().update.started_at_ns == shop.now_ns
+
+
+def test_scaling_clears_the_status_of_a_finished_update(shop):
+    shop.deploy(spec("web", "v2", 3), seconds=6)
+    shop.deploy(spec("web", "v2", 4), seconds=0)
+    assert not shop.row().HasField("update")
+
+
+def test_autoscaling_begins_with_the_present_count(shop):
+    scaled = spec("web", "v1", 1)
+    scaled.annotations.labels.update({"swarm.autoscale.cpu": "1", "swarm.autoscale.max": "8"})
+    shop.deploy(scaled, seconds=0)
+    assert shop.versions() == ["v1"] * 3

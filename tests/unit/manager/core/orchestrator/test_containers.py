@@ -122,3 +122,13 @@ def test_changed_container_stops_before_the_next_is_prepared(cluster):
     cluster.update_service("c", spec)
     assert not cluster.running("c")
     assert not cluster.store.service("c").stable_revision
+
+
+def test_container_keeps_its_files_while_it_waits_for_a_node(cluster):
+    cluster.keep_tasks(1)
+    cluster.create_service("c", container(api.RESTART_CONDITION_ANY))
+    [first] = cluster.tasks("c")
+    for name in "abc":
+        cluster.set_availability(name, api.NODE_AVAILABILITY_PAUSE)
+    cluster.report(first, api.TASK_STATE_COMPLETE)
+    assert [task.node_id for task in cluster.tasks("c")] == [first.node_id, ""]

@@ -321,3 +321,15 @@ def test_wait_for_a_stop_ends_only_if_no_process_can_exist(cluster, state, desir
         cluster.reconciler.extend_deadlines(seconds)
         cluster.run()
         assert [task.desired_state for task in cluster.live("web")] == [expected]
+
+
+def test_update_is_not_blamed_for_a_replica_that_has_passed(cluster):
+    """Its task ran, and only the replacements after two drains fail."""
+    start(cluster)
+    update(cluster, "nginx:2")
+    cluster.obey()
+    for _ in range(2):
+        cluster.set_availability(cluster.live("web")[0].node_id, api.NODE_AVAILABILITY_DRAIN)
+    for _ in range(2):
+        cluster.report(*cluster.live("web"), api.TASK_STATE_REJECTED)
+    assert cluster.store.service("web").update.state != api.UPDATE_STATE_PAUSED
