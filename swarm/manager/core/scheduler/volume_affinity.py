@@ -30,6 +30,7 @@ from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
 from swarm.manager.core.scheduler.sample import take_sample
 from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_abandonment
 from swarm.manager.core.volumes import anonymous, holds, marks, records
 from swarm.manager.core.volumes.policy import labelled_target, target_name_of
 from swarm.manager.core.volumes.writers import find_stopping_writer
@@ -137,14 +138,17 @@ class _Search:
     affinity: VolumeAffinity = field(default_factory=VolumeAffinity)
 
     def locate_source(self, source: str) -> None:
+        written = records.records_written_by(self.view, self.task.service_name, self.task.slot)
         if ".Node" in source:
-            self.locate_own(self._find_per_node(source))
+            if not self.locate_own(self._select_per_node(source, written)):
+                abandoned = self.view.find(api.VolumeRecord, by_abandonment, True)
+                volumes = (row for row in abandoned if not is_folder(row.name))
+                self._exclude_abandoned(self._select_per_node(source, volumes))
             return
         name = records.volume_name(self.view, self.task, source, api.Node())
         if name is None:
             return
         self.affinity.has_transfer |= any(map(held_node_ids, holds.transfers_of(self.view, name)))
-        written = records.records_written_by(self.view, self.task.service_name, self.task.slot)
         own = [row for row in written if row.name == name]
         if self.locate_own(own):
             return
@@ -197,12 +201,12 @@ class _Search:
             self._require(name, [row for row in active if row.name == name], are_equal=False)
         return bool(active)
 
-    def _find_per_node(self, source: str) -> _Records:
-        """Return the replica's records of a volume whose name differs from node to node."""
+    def _select_per_node(self, source: str, rows: Iterable[api.VolumeRecord]) -> _Records:
+        """Return the records of a volume whose name differs from node to node."""
         view, task = self.view, self.task
         return [
             row
-            for row in records.records_written_by(view, task.service_name, task.slot)
+            for row in rows
             if row.name == records.volume_name(view, task, source, records.node_of(view, row))
         ]
 

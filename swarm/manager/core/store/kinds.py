@@ -242,6 +242,10 @@ def by_owner(record: api.VolumeRecord) -> list[Hashable]:
     return [*owners, *(slot_key_of(owner, record.slot, record.node_id) for owner in owners)]
 
 
+def by_abandonment(record: api.VolumeRecord) -> list[bool]:
+    return [True] if record.abandoned else []
+
+
 def by_discarding_node(record: api.VolumeRecord) -> list[str]:
     has_step = record.HasField("expiry") and record.expiry.phase != api.EXPIRY_PHASE_KEEPING
     return [record.node_id] if has_step else []
@@ -371,6 +375,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_key_digest,
             by_writer,
             by_writing_service,
+            by_abandonment,
             by_owner,
             by_discarding_node,
             by_disputing_node,

@@ -965,3 +965,10 @@ def test_scaling_down_keeps_the_first_anonymous_volume(cluster) -> None:
     cluster.say_goodbye("a")
     cluster.scale("db", 1)
     assert [task.slot for task in cluster.live("db")] == [1]
+
+
+def test_no_replica_starts_on_a_nodes_abandoned_volume(cluster) -> None:
+    home = start(cluster, "db", with_volume(cluster, "d-{{.Node.ID}}"))
+    choose(cluster, ABANDON, volume=f"d-{home}")
+    cluster.scale("db", 3)
+    assert home not in cluster.spread("db")
