@@ -7,6 +7,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
 from swarm.manager.core.validate import containers
 from swarm.model.containers import is_stopped, new_container_spec
+from tests.support.routed_cluster import create_network, report_path
 from tests.support.small_cluster import CPU, SECOND, SmallCluster
 
 ALWAYS, NEVER = api.RESTART_CONDITION_ANY, api.RESTART_CONDITION_NONE
@@ -66,6 +67,8 @@ def signal(task: api.Task, name: str) -> api.KillContainerRequest:
 def test_start_keeps_the_prepared_task_and_is_idempotent(docker):
     docker.create()
     [prepared] = docker.tasks("c")
+    docker.stop()
+    assert docker.store.service("c").revision == 1
     for _ in range(2):
         docker.start()
     docker.obey()
@@ -226,6 +229,8 @@ def test_invalid_requests_are_rejected(docker):
         docker.start("web")
     with pytest.raises(InvalidRequest, match="invalid signal: NONE"):
         docker.stop("web", signal="NONE")
+    with pytest.raises(InvalidRequest, match="invalid signal: NONE"):
+        docker.start("web", restart={"signal": "NONE"})
     with pytest.raises(InvalidRequest, match="not found"):
         docker.stop("nosuch")
 
@@ -274,3 +279,99 @@ def test_stopped_container_of_a_removed_node_is_orphaned(docker):
     docker.stop()
     docker.remove_node("a")
     assert [task.status.state for task in docker.tasks("c")] == [api.TASK_STATE_ORPHANED]
+
+
+def test_start_during_a_stop_runs_the_container_again(docker):
+    old = docker.run_container()
+    docker.stop()
+    revision = docker.store.service("c").revision
+    docker.stop()
+    assert docker.store.service("c").revision == revision
+    docker.start()
+    docker.pass_time(10)
+    assert [task.id != old.id for task in docker.running("c")] == [True]
+
+
+def test_exited_container_starts_again_with_its_port(docker):
+    docker.report(docker.run_container(restart=NEVER, port=80), api.TASK_STATE_COMPLETE)
+    revision = docker.store.service("c").revision
+    docker.start()
+    docker.pass_time(1)
+    assert docker.running("c")
+    assert docker.store.service("c").revision == revision + 1
+
+
+def test_start_that_changes_nothing_conflicts_with_a_stop(docker):
+    docker.run_container()
+    start = containers.start(docker.store, api.StartContainerRequest(service_id="c"), "user")
+    docker.stop()
+    assert docker.apply([start]).results[0].code == api.RESULT_VERSION
+
+
+def test_start_takes_the_address_of_an_exited_container(docker):
+    report_path(docker, "a")
+    create_network(docker, "back", subnet="10.9.0.0/24")
+    network_id = docker.store.get_by_name(api.Network, "back").id
+    for name, ip in (("old", "10.9.0.5"), ("other", "10.9.0.6"), ("new", "10.9.0.5")):
+        task = {"networks": [{"network_id": network_id, "fixed_address": ip}]}
+        docker.report(docker.run_container(name, restart=NEVER, task=task), api.TASK_STATE_COMPLETE)
+    assert (docker.is_stopped("old"), docker.is_stopped("other")) == (True, False)
+
+
+def test_stopped_global_service_stays_global(docker):
+    docker.create_service("agent", docker.spec(None))
+    docker.obey()
+    docker.stop("agent")
+    assert docker.store.service("agent").revision == 1
+    assert [task.HasField("stop") for task in docker.running("agent")] == [True]
+
+
+@pytest.mark.parametrize(
+    ("settings", "ending"),
+    [
+        ({}, ["KILL", "TERM"]),
+        ({"restart": NEVER}, ["KILL"]),
+        ({"task": {"container": {"stop_signal": "QUIT"}}}, ["KILL", "QUIT"]),
+    ],
+)
+def test_only_kill_and_the_stop_signal_end_a_run(docker, settings, ending):
+    task = docker.run_container(**settings)
+    for name in ("KILL", "TERM", "QUIT"):
+        assert containers.ends_run(docker.store, signal(task, name)) == (name in ending)
+    docker.send(containers.kill(docker.store, signal(task, "KILL"), "user"))
+    docker.obey()
+    assert docker.is_stopped()
+    # The transaction of `kill` reports these errors.
+    for gone in (task, api.Task(id="unknown")):
+        assert containers.ends_run(docker.store, signal(gone, "HUP"))
+
+
+def test_killing_one_replica_leaves_the_others_alone(docker):
+    docker.create_service("web", docker.spec(2, restart={"condition": ALWAYS}))
+    docker.obey()
+    task, _ = docker.running("web")
+    assert not containers.ends_run(docker.store, signal(task, "TERM"))
+    docker.send(containers.kill(docker.store, signal(task, "KILL"), "user"))
+    assert [one.id for one in docker.running("web") if one.HasField("stop")] == [task.id]
+
+
+def test_killing_the_old_task_does_not_cancel_a_restart(docker):
+    old = docker.run_container()
+    docker.start(restart=api.StopOptions())
+    docker.send(containers.kill(docker.store, signal(old, "KILL"), "user"))
+    docker.pass_time(10)
+    assert docker.running("c")
+
+
+def test_stop_signal_does_not_lift_the_timeout_of_a_stop(docker):
+    task = docker.run_container()
+    docker.stop(task.id)
+    docker.send(containers.kill(docker.store, signal(task, "TERM"), "user"))
+    assert docker.store.task(task.id).stop.grace_ns == 7 * SECOND
+
+
+def test_container_on_a_down_node_cannot_be_killed(docker):
+    task = docker.run_container()
+    docker.say_goodbye("a")
+    with pytest.raises(InvalidRequest, match="is not running"):
+        containers.kill(docker.store, signal(task, "KILL"), "user")

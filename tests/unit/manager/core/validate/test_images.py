@@ -10,8 +10,10 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.store.objects import wrap
-from swarm.manager.core.validate import images, service
-from swarm.model.limits import BUILD_DIGESTS_MAX
+from swarm.manager.core.validate import images, objects, service
+from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
+from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
+from swarm.model.runtimes import PROCESS_RUNTIME
 
 A, B = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 CONFIG = "sha256:" + "c" * 64
@@ -216,6 +218,8 @@ def test_an_archive_that_gives_a_name_twice(store: Store) -> None:
 
 
 def test_pulled_tag_follows_its_registry_but_not_its_alias(store: Store) -> None:
+    assert images.prefer_pulled(store, "app", api.ResolvedImage(digest=B)).digest == B
+    commit(store, images.register(store, [image(A)], ""))
     pulled = image(A, "app:latest", "alias:1")
     pulled.registry_digests["app:latest"] = B
     commit(store, images.register(store, [pulled], ""))
@@ -238,3 +242,61 @@ def test_committed_image_must_be_new(store: Store) -> None:
     for forged in (image(A), image(B)):  # The second has the first one's configuration.
         with pytest.raises(InvalidRequest, match="invalid image"):
             images.check_committed(store, forged)
+
+
+def test_commit_cannot_claim_a_digest_that_is_in_use(store: Store) -> None:
+    commit(store, images.register(store, [api.Image(id=A)], "me"))
+    use(store, api.ContainerSpec(image=f"nginx@{B}"))
+    for digest in (A, B):
+        with pytest.raises(InvalidRequest, match="invalid image"):
+            images.check_committed(store, image(digest))
+
+
+def test_number_of_names_in_one_request_is_limited(store: Store) -> None:
+    most = image(A, *["web:1"] * IMAGE_NAMES_MAX)
+    images.register(store, [most], "me")
+    with pytest.raises(InvalidRequest, match="at most 1000 names"):
+        images.register(store, [most, image(B, "web:2")], "me")
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [("web", "web:latest"), (f"web:1@{A}", "web:1"), (f"web@{A}", ""), ("aaaa", "")],
+)
+def test_image_is_saved_under_the_tag_that_was_typed(store: Store, text: str, name: str) -> None:
+    commit(store, images.register(store, [image(A, "web", "web:1")], "me"))
+    assert images.saved_name(store, text) == name
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [("aaa", "not found"), ("dddd", "not found"), (B, "not found"), ("Web", "lowercase")],
+)
+def test_short_or_unknown_id_finds_no_image(store: Store, text: str, why: str) -> None:
+    commit(store, images.register(store, [image(A)], "me"))
+    with pytest.raises(InvalidRequest, match=why):
+        images.resolve(store, text)
+
+
+def test_digest_of_a_cluster_image_needs_no_registry(store: Store) -> None:
+    index = image(B)
+    index.platforms.add()
+    commit(store, images.register(store, [image(A), index], "me"))
+    for digest, media_type in ((A, MANIFEST_TYPE), (B, INDEX_TYPES[0])):
+        found = images.resolve_locally(store, f"web@{digest}", "n")
+        assert (found.digest, found.media_type, found.size_bytes) == (digest, media_type, 10)
+
+
+def test_node_that_runs_processes_asks_no_registry(store: Store) -> None:
+    node = api.Node(id="n", description={"engine": {"runtime": PROCESS_RUNTIME}})
+    commit(store, objects.create(node, ""))
+    assert images.resolve_locally(store, "nginx", "n") == api.ResolvedImage()
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "used"), [("web", "", "stored"), ("web", "own", "own"), ("db", "", "")]
+)
+def test_query_without_a_login_uses_that_of_its_service(store: Store, name, given, used) -> None:
+    commit(store, objects.create(api.Service(id="s", name="web", registry_auth="stored"), ""))
+    query = api.ImageQuery(service_name=name, registry_auth=given)
+    assert images.with_stored_login(store, query).registry_auth == used

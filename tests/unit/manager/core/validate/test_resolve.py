@@ -96,3 +96,19 @@ def test_not_found(
     with pytest.raises(InvalidRequest) as refused:
         find(view, reference)
     assert (refused.value.message, refused.value.code) == (message, code)
+
+
+def test_name_cannot_shadow_the_id_of_another_service(view: Draft) -> None:
+    view.create(api.Service(id="s3", name="s1"))
+    assert resolve.service(view, "s1").id == "s1"
+
+
+def test_several_references_find_each_object_once(view: Draft) -> None:
+    view.create(api.Service(id="s3", name="web.app.1"))
+    view.create(api.Task(id="t6", service_id="s1", slot=3, desired_state=api.TASK_STATE_SHUTDOWN))
+    found = resolve.services_or_tasks(view, ["web.app.1", "web.app.2", "t3", "web.app.3", "s2"])
+    assert [row.id for row in found] == ["s3", "t3", "t4", "t6", "s2"]
+
+
+def test_slot_with_too_many_digits_for_python_is_not_found(view: Draft) -> None:
+    assert not resolve.tasks_named(view, "web.app." + "9" * 5000)

@@ -23,10 +23,33 @@ def container(text: str) -> str:
     return f"task {{ container {{ {text} }} }}"
 
 
+def generic(kind: str, text: str) -> str:
+    return f"task {{ resources {{ {kind} {{ generic {{ {text} }} }} }} }}"
+
+
+def port_on_addresses(count: int) -> str:
+    ports = (
+        f'ports {{ target_port: 1 published_port: 1 host_ip: "10.0.0.{n}" }}' for n in range(count)
+    )
+    return f"endpoint {{ {' '.join(ports)} }}"
+
+
 @pytest.mark.parametrize(
     "text",
     [
         "",
+        "replicated_job { total_completions: 100000 }",
+        "remove_after_ns: 0",
+        container('mounts { source: "{{.Service.Name}}" target: "{{.Service.Name}}" }'),
+        container('hosts: "host-gateway host" dns { nameservers: "::1" }'),
+        container('device_requests { driver: "nvidia" count: -1 }'),
+        container('device_requests { capabilities: "gpu" device_ids: "0" }'),
+        'task { log_driver { name: "local" options { key: "a" value: "b" } } }',
+        'task { resources { limits { memory_bytes: 4194304 } swap_bytes: -1 cpuset: "0-2,5" } }',
+        "task { resources { pids_limit: -1 memory_swappiness: 100 } }",
+        "endpoint { ports { target_port: 65535 published_port: 65535 } }",
+        generic("reservations", 'kind: "gpu" count: 1'),
+        pytest.param(port_on_addresses(16), id="16 addresses"),
         "replicated { replicas: 0 }",
         (
             "global_service {} "
@@ -62,6 +85,26 @@ def test_good(text: str) -> None:
     ("text", "why"),
     [
         ('annotations { labels { key: "" value: "x" } }', "a label has no key"),
+        (container('labels { key: "" }'), "container labels: a label has no key"),
+        (container('sysctls { key: "" }'), "A sysctl has no name"),
+        (container("ulimits {}"), "A ulimit has no name"),
+        (container('hosts: "10.0.0.1"'), "Invalid host entry"),
+        (container('mounts { type: MOUNT_TYPE_TMPFS target: "/t" tmpfs_size_bytes: -1 }'), "size"),
+        (container("device_requests { count: -2 }"), "by a count or by their ids"),
+        (container('device_requests { count: 1 device_ids: "0" }'), "by a count or by their ids"),
+        (container('privileges { seccomp_mode: "off" }'), "The seccomp mode must be"),
+        (container('privileges { apparmor_mode: "off" }'), "The AppArmor mode must be"),
+        (generic("reservations", "count: 1"), "KIND=COUNT"),
+        (generic("reservations", 'kind: "gpu"'), "KIND=COUNT"),
+        (generic("reservations", 'kind: "gpu" count: 1 names: "x"'), "KIND=COUNT"),
+        (generic("limits", 'kind: "gpu" count: 1'), "reserved, but not limited"),
+        pytest.param(port_on_addresses(17), "too many addresses", id="17 addresses"),
+        ("replicated_job { total_completions: 100001 }", "completions are too many"),
+        ("unstarted: true", "only a container can be created without"),
+        ("remove_after_ns: -1", "only after its task has ended"),
+        ("remove_after_ns: 0 global_service {}", "only a service with one replica"),
+        ("remove_after_ns: 0 replicated { replicas: 2 }", "only a service with one replica"),
+        ("global_job {} rollback { parallelism: 1 }", "update and rollback options can't be used"),
         ("global_job {} update { parallelism: 1 }", "update and rollback options can't be used"),
         (container('hostname: "{{.Nope}}"'), "placeholder in '{{.Nope}}' is not valid"),
         (container('hostname: "{{.Service.Labels.a}}"'), 'no entry for key "a"'),
@@ -126,10 +169,6 @@ def test_good(text: str) -> None:
         ),
         ("task { resources { swap_bytes: -2 } }", "memory-swap can't be negative"),
         ("task { resources { memory_swappiness: 101 } }", "between 0 and 100"),
-        (
-            'task { resources { reservations { generic { kind: "gpu" names: "x" } } } }',
-            "generic resources as KIND=COUNT",
-        ),
         ("task { restart { delay_ns: -1 } }", "restart-delay cannot be negative"),
         ("task { restart { window_ns: -1 } }", "restart-window cannot be negative"),
         ('task { placement { constraints: "x" } }', "expected KEY==VALUE"),
@@ -261,3 +300,14 @@ def test_decimal_file_mode_is_accepted_with_a_warning() -> None:
     check(service)
     [warning] = warnings_about(service)
     assert "key has the mode 600 in decimal, which gives the permissions 0130." in warning
+
+
+def test_settings_without_an_effect_are_warned_of() -> None:
+    service = spec()
+    for descriptor in ("node.labels.zone", "node.id"):
+        service.task.placement.preferences.add(spread_descriptor=descriptor)
+    service.task.container.labels.update({"swarm.drill": "accept", "swarm.rebalance": "true"})
+    service.annotations.labels["swarm.drill"] = "accept"
+    preference, label = warnings_about(service)
+    assert "spread=node.id is ignored" in preference
+    assert "swarm.rebalance has no effect on a container" in label

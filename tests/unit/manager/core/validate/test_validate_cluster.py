@@ -16,8 +16,7 @@ def commit(store: Store, transaction: api.Transaction) -> None:
     assert not result.code, result.message
 
 
-@pytest.fixture
-def store() -> Store:
+def bootstrap(network: api.NetworkSettings | None = None) -> Store:
     store = Store(check_mutation=True)
     transaction = cluster.bootstrap(
         cluster_id="c",
@@ -30,9 +29,22 @@ def store() -> Store:
         address="10.0.0.1",
         member=api.Member(id="7", raft_id=7, node_id="n1"),
         now_ns=5,
+        network=network,
     )
     commit(store, transaction)
     return store
+
+
+@pytest.fixture
+def store() -> Store:
+    return bootstrap()
+
+
+def test_network_settings_of_a_new_cluster_are_checked() -> None:
+    settings = bootstrap(api.NetworkSettings(data_path_port=1024)).cluster().network
+    assert settings.data_path_port == 1024
+    with pytest.raises(InvalidRequest, match="data-path-port must be"):
+        bootstrap(api.NetworkSettings(data_path_port=1023))
 
 
 def test_a_cluster_begins_with_one_manager(store: Store) -> None:
@@ -64,6 +76,10 @@ def test_settings_are_updated_and_the_rest_stays(store: Store) -> None:
     [
         (api.ClusterSpec(heartbeat_period_ns=10**8 - 1), "at least 100ms"),
         (api.ClusterSpec(heartbeat_period_ns=-1), "at least 100ms"),
+        (api.ClusterSpec(heartbeat_period_ns=HOUR_NS + 1), "at most 1h"),
+        (api.ClusterSpec(rebalance_after_ns=10**9 - 1), "at least 1s"),
+        (api.ClusterSpec(max_snapshots=101), "at most 100"),
+        (api.ClusterSpec(annotations={"labels": {"": "x"}}), "a label has no key"),
         (api.ClusterSpec(certificate_expiry_ns=HOUR_NS - 1), "at least 1h"),
     ],
 )
@@ -74,11 +90,28 @@ def test_invalid_settings_are_rejected(store: Store, spec: api.ClusterSpec, why:
         cluster.spec_with_defaults(spec)
 
 
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [
+        ("heartbeat_period_ns", 10**8),
+        ("heartbeat_period_ns", HOUR_NS),
+        ("rebalance_after_ns", 10**9),
+        ("max_snapshots", 100),
+        ("task_history_limit", 1),
+    ],
+)
+def test_setting_at_its_limit_is_kept(setting: str, value: int) -> None:
+    spec = cluster.spec_with_defaults(api.ClusterSpec(**{setting: value}))
+    assert getattr(spec, setting) == value
+
+
 def test_one_token_is_replaced(store: Store) -> None:
     commit(store, cluster.rotate_tokens(store, "new", "", "x"))
     changed = store.cluster()
     assert changed is not None
     assert (changed.secrets.worker_token, changed.secrets.manager_token) == ("new", "m")
+    commit(store, cluster.rotate_tokens(store, "", "newer", "x"))
+    assert store.cluster().secrets == api.ClusterSecrets(worker_token="new", manager_token="newer")
 
 
 def test_without_a_cluster() -> None:

@@ -12,7 +12,7 @@ from swarm.manager.core.network_diagnosis import list_conflicts
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import networks, objects, service
 from swarm.model.networks import fill_settings
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
 IDS = RandomIds(random.Random(1).getrandbits)
 
@@ -102,8 +102,9 @@ def test_ingress_avoids_the_routes_of_nodes(store):
 
 
 def test_subnet_that_hides_a_route_needs_permission(store):
+    add_node(store, [])
     add_node(store, ["10.0.0.0/16"], api.NODE_ROLE_WORKER)
-    with pytest.raises(InvalidRequest, match=r"10\.0\.0\.0/16 on node node0.*--opt allow-overlap"):
+    with pytest.raises(InvalidRequest, match=r"10\.0\.0\.0/16 on node node1.*--opt allow-overlap"):
         create(store, subnet="10.0.1.0/24")
     allowed = create(store, subnet="10.0.1.0/24", options={"allow-overlap": ""})
     assert not list_conflicts(store.nodes(), [allowed], {})
@@ -159,6 +160,7 @@ def test_ingress_is_replaced_unless_a_port_is_published(store):
     apply(store, service_creation(store, port=80))
     with pytest.raises(InvalidRequest, match="service web depends on it"):
         create(store, "other", ingress=True)
+    assert apply(store, networks.remove(store, create(store).id, "")) == [api.RESULT_OK]
 
 
 def test_creation_and_removal_are_events(store):
@@ -180,6 +182,10 @@ def test_creation_and_removal_are_events(store):
         ({"gateway": "10.1.0.1"}, "needs a subnet"),
         ({"subnet": "10.1.0.0/24", "gateway": "10.1.0.255"}, "from 10.1.0.1 to 10.1.0.254"),
         ({"subnet": "10.1.0.0/24", "gateway": "x"}, "from 10.1.0.1 to 10.1.0.254"),
+        ({"aux_addresses": {"a": "10.1.0.2"}}, "needs a subnet"),
+        ({"subnet": "10.1.0.0/24", "aux_addresses": {"a b": "10.1.0.2"}}, "invalid aux-address"),
+        ({"ingress": True, "attachable": True}, "ingress network can't be"),
+        ({"ingress": True, "internal": True}, "ingress network can't be"),
         ({"ingress": True, "encrypted": True}, "ingress network can't be"),
     ],
 )
@@ -193,6 +199,9 @@ def test_invalid_network_is_refused(store, fields, message):
     [
         ({"on": "missing"}, "network missing not found"),
         ({"on": "back back"}, "already attached"),
+        ({"on": "back " * 128}, "already attached"),
+        ({"on": "back " * 129}, "at most 128 networks"),
+        ({"on": "back", "aliases": ["a"] * 101}, "at most 100 aliases"),
         ({"on": "back host"}, "can't be combined"),
         ({"on": "ingress"}, "cannot be explicitly attached"),
         ({"on": "none", "port": 80}, "can't publish ports"),
@@ -214,3 +223,56 @@ def test_invalid_reference_is_refused(store, fields, message):
 def test_invalid_cluster_settings_are_refused(fields):
     with pytest.raises(InvalidRequest):
         networks.check_settings(fill_settings(api.NetworkSettings(**fields)), ())
+
+
+def test_service_without_ports_does_not_hold_the_ingress(store):
+    ingress = create(store, "ingress", ingress=True)
+    apply(store, service_creation(store))
+    assert apply(store, networks.remove(store, ingress.id, "")) == [api.RESULT_OK]
+
+
+def test_requests_about_existing_networks_are_checked(store, monkeypatch):
+    network = create(store)
+    with pytest.raises(InvalidRequest, match="already exists"):
+        creation(store)
+    with pytest.raises(InvalidRequest, match="host is a pre-defined network"):
+        networks.remove(store, "host", "")
+    spec = api.NetworkSpec(annotations={"name": "back", "labels": {"": "x"}})
+    with pytest.raises(InvalidRequest, match="a label has no key"):
+        networks.update(network, spec, "")
+    monkeypatch.setattr(networks, "NETWORKS_MAX", 1)
+    with pytest.raises(InvalidRequest, match="at most 1 networks"):
+        creation(store, "other")
+
+
+@pytest.mark.parametrize(
+    ("fields", "labels"), [({"bridge": True}, {}), ({}, {ONE_OFF_OF_LABEL: "a"})]
+)
+def test_container_joins_a_bridge_or_its_services_network(store, fields, labels):
+    network = create(store, **fields)
+    spec = api.ServiceSpec(annotations={"labels": {RUN_LABEL: "true", **labels}})
+    reference = spec.task.networks.add(
+        network_name="back", aliases=["a"] * 100, links=["a:b"] * 100, driver_options={"own": "1"}
+    )
+    networks.resolve_references(store, spec)
+    assert reference.network_id == network.id
+
+
+@pytest.mark.parametrize(
+    ("network", "fields", "message"),
+    [
+        ("host", {}, "no addresses of its own"),
+        ("back", {"global_service": {}}, "Only one task"),
+        (
+            "back",
+            {"replicated": {}, "rollback": {"order": api.UPDATE_ORDER_START_FIRST}},
+            "Only one task",
+        ),
+    ],
+)
+def test_fixed_address_needs_a_subnet_and_a_single_task(store, network, fields, message):
+    create(store)
+    spec = api.ServiceSpec(**fields)
+    spec.task.networks.add(network_id=network, fixed_address="10.0.0.5")
+    with pytest.raises(InvalidRequest, match=message):
+        networks.resolve_references(store, spec)

@@ -166,3 +166,48 @@ def test_a_node_that_comes_back_meanwhile_is_not_removed() -> None:
     returned.status.state = api.NODE_STATE_READY
     back.replace(returned)
     assert commit(store, *back.transactions(), removal) == [api.RESULT_OK, api.RESULT_VERSION]
+
+
+def test_forced_removal_wins_over_a_concurrent_change() -> None:
+    store = swarm(1)
+    change = update(store, "n2", api.NodeSpec(availability=api.NODE_AVAILABILITY_PAUSE), set())
+    assert commit(store, change, node.remove(store, "n2", True, "x")) == [api.RESULT_OK] * 2
+
+
+def test_promotion_is_undone_without_counting_the_quorum() -> None:
+    store = swarm(1)
+    commit(store, update(store, "n2", api.NodeSpec(role=api.NODE_ROLE_MANAGER), set()))
+    assert commit(store, demote(store, "n2", set())) == [api.RESULT_OK]
+
+
+@pytest.mark.parametrize(
+    ("drain", "why"),
+    [
+        ({}, "at least 1"),
+        ({"max_unavailable": 1, "stop_stateful": True, "move_volumes": True}, "Choose either"),
+    ],
+)
+def test_invalid_drain_is_rejected(drain: dict, why: str) -> None:
+    spec = api.NodeSpec(availability=api.NODE_AVAILABILITY_DRAIN, drain=drain)
+    with pytest.raises(InvalidRequest, match=why):
+        update(swarm(1), "n2", spec, set())
+
+
+@pytest.mark.parametrize("option", ["stop_stateful", "move_volumes"])
+def test_drain_options_last_until_the_node_is_active(option: str) -> None:
+    store = swarm(1)
+    spec = api.NodeSpec(role=api.NODE_ROLE_MANAGER, drain={"max_unavailable": 1, option: True})
+    spec.availability = api.NODE_AVAILABILITY_DRAIN
+    commit(store, update(store, "n1", spec, {1}))
+    assert store.node("n1").spec == spec
+    spec.availability = api.NODE_AVAILABILITY_ACTIVE
+    commit(store, update(store, "n1", spec, {1}))
+    assert not store.node("n1").spec.HasField("drain")
+
+
+def test_update_is_rejected_if_the_plan_is_outdated() -> None:
+    store = swarm(1)
+    written = store.node("n2").meta.spec_version
+    node.update(store, "n2", 0, api.NodeSpec(), set(), "x", check_index=written)
+    with pytest.raises(InvalidRequest, match="since --check-index"):
+        node.update(store, "n2", 0, api.NodeSpec(), set(), "x", check_index=written - 1)
