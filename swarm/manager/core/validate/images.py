@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from graphlib import CycleError, TopologicalSorter
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
@@ -337,14 +338,26 @@ class _Rows:
 
     def to_transaction(self, who: str) -> api.Transaction:
         """Return the edits as a transaction that frees each image name before reusing it."""
-        creates: list[api.Change] = []
-        replaces: list[tuple[bool, api.Change]] = []
+        order = TopologicalSorter[str]()
+        name_by_move: dict[tuple[str, str], str] = {}
         for row in self._changed.values():
-            stored = self._view.image(row.id)
-            if stored is None:
-                creates.append(api.Change(create=wrap(row)))
-            elif stored != row:
-                gains = bool(set(row.names) - set(stored.names))
-                replaces.append((gains, replacement_of(row)))
-        replaces.sort(key=lambda pair: pair[0])
-        return api.Transaction(who=who, changes=[*(c for _, c in replaces), *creates])
+            order.add(row.id)
+            for name in row.names:
+                holder = self._view.get_by_name(api.Image, name)
+                if holder is not None and holder.id != row.id:
+                    order.add(row.id, holder.id)
+                    name_by_move[holder.id, row.id] = name
+        try:
+            rows = [self._changed[image_id] for image_id in order.static_order()]
+        except CycleError as error:
+            from_id, to_id = error.args[1][:2]
+            raise FailedPrecondition(
+                "Stored images can't swap their names in one step. Run `swarmctl image tag "
+                f"{truncate_id(to_id)} {name_by_move[from_id, to_id]}`, and try again."
+            ) from None
+        changes = (
+            api.Change(create=wrap(row)) if stored is None else replacement_of(row)
+            for row in rows
+            if (stored := self._view.image(row.id)) != row
+        )
+        return api.Transaction(who=who, changes=changes)

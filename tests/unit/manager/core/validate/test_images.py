@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from random import Random
 
 import pytest
@@ -300,3 +301,23 @@ def test_query_without_a_login_uses_that_of_its_service(store: Store, name, give
     commit(store, objects.create(api.Service(id="s", name="web", registry_auth="stored"), ""))
     query = api.ImageQuery(service_name=name, registry_auth=given)
     assert images.with_stored_login(store, query).registry_auth == used
+
+
+@pytest.mark.parametrize(
+    "loaded", list(permutations([image(A, "web:2"), image(B, "web:3"), image(CONFIG, "web:4")]))
+)
+def test_archive_passes_names_along_in_any_order(store: Store, loaded) -> None:
+    stored = [image(A, "web:1"), image(B, "web:2"), image(CONFIG, "web:3")]
+    commit(store, images.register(store, stored, "me"))
+    commit(store, images.register(store, loaded, "me"))
+    assert names(store) == {A: ["web:1", "web:2"], B: ["web:3"], CONFIG: ["web:4"]}
+
+
+def test_archive_that_swaps_names_is_rejected_with_a_remedy(store: Store) -> None:
+    commit(store, images.register(store, [image(A, "web:1"), image(B, "web:2")], "me"))
+    swapped = [image(A, "web:2"), image(B, "web:1")]
+    with pytest.raises(InvalidRequest, match=f"`swarmctl image tag {A[7:19]} web:2`"):
+        images.register(store, swapped, "me")
+    commit(store, images.tag(store, A[7:19], "web:2", "me"))
+    commit(store, images.register(store, swapped, "me"))
+    assert names(store) == {A: ["web:2"], B: ["web:1"]}
