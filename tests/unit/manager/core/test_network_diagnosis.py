@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.network_diagnosis import list_faults
+from swarm.manager.core.network_diagnosis import list_conflicts, list_faults
 
 
 def build_node(name, state=api.NODE_STATE_READY, address="192.0.2.1", lacks=""):
@@ -44,6 +44,7 @@ def test_tunnel_that_only_one_end_wants_is_no_fault():
 
 def test_focus_keeps_only_the_paths_of_its_nodes():
     assert blame_nodes({"a": "b", "b": "a"}, "b", focus="a") == "b"
+    assert blame_nodes({"a": "b", "b": "a"}, "b", focus="b") == "b"
     assert blame_nodes({"a": "b", "b": "a"}, "b", focus="c") == ""
 
 
@@ -52,15 +53,19 @@ def test_node_without_a_report_never_counts_as_healthy():
         build_node("a", api.NODE_STATE_DOWN),
         build_node("b", lacks="no VXLAN"),
         build_node("c"),
+        build_node("d", api.NODE_STATE_RESTARTING),
+        build_node("ignored", address="2001:db8::1"),
     ]
-    down, lacking, silent = (fault.problem for fault in list_faults(nodes, {}, set("abc")))
+    down, lacking, silent, restarting = (f.problem for f in list_faults(nodes, {}, set("abcd")))
+    assert "is restarting" in restarting
     assert "is down" in down
     assert "no VXLAN" in lacking
     assert "didn't answer" in silent
 
 
-def test_only_ipv6_node_among_ipv4_nodes_is_a_fault():
-    nodes = [build_node("a"), build_node("b", address="2001:db8::1"), build_node("c")]
+@pytest.mark.parametrize(("usual", "odd"), [("192.0.2.1", "fd00::1"), ("fd00::1", "192.0.2.1")])
+def test_only_node_of_its_address_family_is_a_fault(usual, odd):
+    nodes = [build_node(name, address=odd if name == "b" else usual) for name in "abc"]
     (fault,) = list_faults(nodes, dict.fromkeys("abc", api.ExamineNetworkResponse()), set("abc"))
     assert fault.hostname == "b"
 
@@ -69,3 +74,12 @@ def test_node_cannot_forge_the_line_of_another():
     report = api.ExamineNetworkResponse(faults=[{"hostname": "b", "problem": "x\nb: y"}])
     (fault,) = list_faults([build_node("a")], {"a": report}, {"a"})
     assert (fault.hostname, fault.problem) == ("a", "xb: y")
+
+
+def test_port_fault_needs_a_live_node_and_a_chosen_service():
+    nodes = [build_node("a"), build_node("b", api.NODE_STATE_DOWN)]
+    for node in nodes:
+        node.description.port_faults.add(service_id="s1")
+        node.description.port_faults.add(service_id="s2")
+    (fault,) = list_conflicts(nodes, [], {"s1": "web"})
+    assert (fault.hostname, "Service web can't be reached" in fault.problem) == ("a", True)

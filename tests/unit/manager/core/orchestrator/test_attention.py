@@ -5,10 +5,11 @@ from itertools import pairwise
 import pytest
 
 from swarm import api
-from swarm.manager.core.attention.outbox import Outbox
+from swarm.manager.core.attention.outbox import Message, Outbox
 from swarm.manager.core.attention.problems import DRILL
 from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.planning.explanation import explain
+from swarm.model.containers import new_container_spec
 from swarm.model.stacks import STACK_LABEL
 from tests.support.small_cluster import SECOND, SmallCluster
 
@@ -30,6 +31,10 @@ class Listener:
     def problems(self) -> list[api.Problem]:
         list(self.tracker.refresh(self.cluster.store, self.cluster.now_ns))
         return self.tracker.list_problems()
+
+    def texts(self, after_s: float = 0) -> list[str]:
+        self.cluster.clock_set_s += after_s
+        return ["Warning: " * problem.is_warning + problem.text for problem in self.problems()]
 
     def listen(self, seconds: int, each_second=lambda: None) -> list[str]:
         bodies = []
@@ -109,6 +114,7 @@ def test_condition_is_the_same_in_messages_and_explain(cluster, ops):
     cluster.change_node("a", lambda node: node.description.conditions.append(full))
     (problem,) = explain(cluster.store, api.ExplainRequest(node="a"), cluster.now_ns).problems
     assert problem.text.startswith("This node is  full, so it gets no new tasks.")
+    assert not problem.is_warning
     assert ops.listen(75) == [f"Node a: {problem.text}"]
 
 
@@ -229,3 +235,156 @@ def test_global_service_without_its_only_node_is_reported(cluster):
     start_database(cluster, replicas=None)
     cluster.say_goodbye("a")
     assert shop.listen(140) == ["Service db: No task of this service runs without a."]
+
+
+OUTAGE, WARNING = api.Problem(id="down:a"), api.Problem(id="kept:a", is_warning=True)
+
+
+@pytest.mark.parametrize(
+    ("begun", "ended", "past", "title", "kind"),
+    [
+        ([WARNING, OUTAGE], [], [], "2 new problems", "failure"),
+        ([WARNING], [], [], "1 new problem", "warning"),
+        ([], [api.Notice()], [OUTAGE], "1 resolved, 1 past problems", "warning"),
+        ([], [api.Notice()], [], "1 resolved problem", "success"),
+    ],
+)
+def test_title_and_kind_sum_up_a_message(begun, ended, past, title, kind):
+    message = Message(api.Channel(), begun, ended, past)
+    assert (message.title, message.kind) == (f"swarm: {title}", kind)
+
+
+def test_message_is_cut_after_twenty_problems():
+    for count, rest in ((20, []), (21, ["There are 1 more. See `swarmctl explain cluster`."])):
+        assert Message(api.Channel(), [OUTAGE] * count, [], []).body.splitlines()[20:] == rest
+
+
+def test_problem_that_ends_within_a_batch_is_forgotten():
+    outbox, channel = Outbox(), api.Channel(id="ops")
+    for second, problems in ((0, [OUTAGE]), (10, []), (20, [WARNING]), (29, [WARNING])):
+        assert not outbox.write_message(channel, problems, second * SECOND)
+    assert outbox.write_message(channel, [WARNING], 30 * SECOND) == Message(
+        channel, [WARNING], [], []
+    )
+
+
+@pytest.mark.parametrize(
+    ("problem", "sent", "due_s"),
+    [(WARNING, 9, 10), (WARNING, 10, 100), (OUTAGE, 14, 10), (OUTAGE, 15, 100)],
+)
+def test_rate_limit_counts_the_last_hours_messages(problem, sent, due_s):
+    outbox, channel = Outbox(), api.Channel(sent_at_ns=[-3500 * SECOND] + [0] * (sent - 1))
+    due = (s for s in range(101) if outbox.write_message(channel, [problem], s * SECOND))
+    assert next(due) == due_s
+
+
+def test_problem_that_ends_during_the_rate_limit_is_sent():
+    outbox, channel = Outbox(), api.Channel(sent_at_ns=[0] * 15)
+    assert not any(outbox.write_message(channel, [OUTAGE], s * SECOND) for s in (0, 10))
+    assert outbox.write_message(channel, [], 720 * SECOND).past == [OUTAGE]
+
+
+def test_problems_follow_changes_without_a_delay(cluster, ops):
+    start_database(cluster)
+    start_database(cluster, "agent", None)
+    assert not ops.problems()
+    cluster.say_goodbye("a")
+    node, agent, db = ops.problems()
+    assert "has taken its tasks of db. " in node.text
+    assert (agent.name, db.cause_id, db.is_warning) == ("agent", node.id, False)
+    cluster.remove_service("db")
+    assert ops.texts() == ["This node went down.", agent.text]
+    cluster.remove_service("agent")
+    cluster.remove_node("a")
+    assert not ops.problems()
+
+
+def test_new_leader_knows_since_when_a_node_is_down(cluster, ops):
+    start_database(cluster)
+    cluster.say_goodbye("a")
+    down_at_ns = cluster.now_ns
+    for _ in range(2):
+        cluster.clock_set_s += 30
+        assert [p.since_ns - down_at_ns for p in ops.problems()] == [0, 30 * SECOND]
+
+
+def test_quorum_without_a_spare_manager_is_a_warning(cluster, ops):
+    def promote(number: int, name: str) -> list[str]:
+        row = api.Member(id=str(number), raft_id=number, node_id=name)
+        cluster.propose(lambda draft: draft.create(row))
+        return ops.texts()
+
+    assert not promote(1, "a")
+    assert promote(2, "b")[0].endswith("Add a third manager.")
+    assert not promote(3, "c")
+    cluster.say_goodbye("c")
+    assert ops.texts()[-1].endswith("Bring the others back.")
+
+
+def test_drill_warns_until_the_next_drill(cluster, ops):
+    start_database(cluster)
+    loss = api.Loss(name="a")
+    for key, accepted in (("", False), ("web", True), ("db", False)):
+        loss.findings.add(service_id=key, result=api.DRILL_RESULT_STAYS_DOWN, accepted=accepted)
+    ops.tracker.record_drill(cluster.store, [loss], cluster.now_ns)
+    assert [(p.id, p.stack) for p in ops.problems()] == [("drill:db", "shop")]
+    ops.tracker.record_drill(cluster.store, [], cluster.now_ns)
+    assert not ops.problems()
+
+
+def test_tasks_that_do_not_start_are_a_warning(cluster, ops):
+    cluster.create_service("web", spec(2))
+    assert ops.texts() == ["Warning: 2 tasks are not running yet. web.1 is assigned on a."]
+    status = api.TaskStatus(state=api.TASK_STATE_PREPARING, err="no registry")
+    change = api.TaskStatusChange(task_id=cluster.tasks("web")[1].id, status=status)
+    cluster.apply([api.Transaction(changes=[api.Change(task_status=change)])])
+    assert ops.texts()[0].endswith("web.2 is preparing on b, and waits: no registry.")
+
+
+def test_final_failure_is_a_problem_only_for_a_service(cluster, ops):
+    for name, service in (("web", spec(1)), ("once", new_container_spec())):
+        service.task.restart.condition = api.RESTART_CONDITION_NONE
+        cluster.create_service(name, service)
+        cluster.obey()
+        cluster.report(cluster.running(name)[0], api.TASK_STATE_FAILED)
+    (text,) = ops.texts()
+    assert text.startswith("web.1 failed on a: ")
+    assert text.endswith(". It isn't restarted.")
+
+
+def test_unhealthy_task_that_keeps_running_is_a_problem(cluster, ops):
+    service = spec(1)
+    service.task.container.health_is_advisory = True
+    cluster.create_service("web", service)
+    cluster.report(cluster.tasks("web")[0], api.TASK_STATE_RUNNING, health="unhealthy")
+    assert ops.texts() == ["web.1 fails its health check on a."]
+
+
+def test_paused_update_names_the_task_that_failed(cluster, ops):
+    cluster.create_service("web", spec(2))
+    cluster.obey()
+    new = spec(2, "new")
+    new.update.failure_action = api.UPDATE_FAILURE_ACTION_PAUSE
+    cluster.update_service("web", new)
+    task = cluster.tasks("web")[-1]
+    cluster.report(task, api.TASK_STATE_REJECTED)
+    (problem,) = (one for one in ops.problems() if one.id == "update:web")
+    assert (problem.task_id, problem.is_warning) == (task.id, False)
+
+
+def add_transfer(cluster, key: str, **fields) -> None:
+    row = api.Transfer(id=key, kind=api.TRANSFER_KIND_BACKUP, volumes=["v"], node_id="a", **fields)
+    cluster.apply([api.Transaction(changes=[api.Change(create=api.Object(transfer=row))])])
+
+
+def test_transfer_is_a_warning_after_six_hours(cluster, ops):
+    add_transfer(cluster, "1")
+    assert not ops.texts(after_s=6 * 3600)
+    assert ops.texts(after_s=5)[0].endswith("began 6 hours ago, and hasn't ended.")
+
+
+def test_failed_backup_is_a_problem_until_one_succeeds(cluster, ops):
+    add_transfer(cluster, "1", error="The disk is full.", phase=api.TRANSFER_PHASE_DONE)
+    assert [(p.id, p.subject) for p in ops.problems()] == [("backup:v@a", "cluster")]
+    add_transfer(cluster, "2", phase=api.TRANSFER_PHASE_DONE)
+    assert not ops.problems()

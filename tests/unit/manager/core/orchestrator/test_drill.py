@@ -8,7 +8,9 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
 from swarm.model.containers import new_container_spec
-from tests.support.small_cluster import GIB, SmallCluster
+from swarm.model.settings import BACKUP, NO_BACKUP
+from tests.support.data_cluster import db
+from tests.support.small_cluster import CPU, GIB, SmallCluster
 from tests.unit.manager.core.orchestrator.test_networks import (
     create_network,
     create_service,
@@ -228,6 +230,12 @@ def test_zone_with_two_of_three_managers_is_found(cluster):
     losses = drill(cluster, by="node.labels.zone")
     assert {name: loss.result for name, loss in losses.items()} == {"east": STAYS_DOWN, "c": 0}
     assert drill(cluster, lose=["a", "b", "a"])["a,b"].findings == losses["east"].findings
+    assert start_drill(cluster, by="node.labels.zone").overview.notes == [
+        "Each node without node.labels.zone is a loss of its own: c."
+    ]
+    assert losses["east"].findings[0].remedy.startswith("Place the managers")
+    with pytest.raises(InvalidRequest, match="either --by or --lose"):
+        drill(cluster, by="node.labels.zone", lose=["a"])
     for typo in ("zone", "node.labels.zoen"):
         with pytest.raises(InvalidRequest, match=r"Did you mean node\.labels\.zone\?"):
             drill(cluster, by=typo)
@@ -255,3 +263,31 @@ def test_fixed_address_has_a_remedy_of_its_own(cluster):
     create_service(cluster, "web", "back", fixed_address="10.9.0.5")
     cluster.obey()
     assert "fixed address" in next(iter(drill(cluster).values())).findings[0].remedy
+
+
+@pytest.mark.parametrize(
+    ("source", "has_target", "labels", "remedy"),
+    [
+        ("data", False, {}, "Add a default target"),
+        ("data", True, {}, "It has no backup yet."),
+        ("data", True, {BACKUP.label: NO_BACKUP}, "Remove the label"),
+        ("/srv", False, {}, "keep it on a file server"),
+    ],
+)
+def test_remedy_says_how_data_gets_a_backup(cluster, source, has_target, labels, remedy):
+    if has_target:
+        add_target(cluster, "s3:host/bucket", is_default=True, schedule="manual")
+    cluster.unnamed_data["web"] = [source] if source.startswith("/") else []
+    service = db(f"{source}:/d", name="web")
+    service.annotations.labels.update(labels)
+    start_on_a(cluster, service)
+    assert remedy in drill(cluster)["a"].findings[0].remedy
+
+
+def test_closest_node_has_most_of_what_the_task_reserves(cluster):
+    cluster.change_node("c", lambda n: setattr(n.description.resources, "nano_cpus", 5 * CPU))
+    cluster.create_service("web", spec(3, resources={"reservations": {"nano_cpus": 3 * CPU}}))
+    cluster.obey()
+    assert drill(cluster)["a"].findings[0].problem.endswith("c has the most left, 2 CPUs.")
+    _, web = drill(cluster, lose=["a", "b", "c"])["a,b,c"].findings
+    assert web.problem == "3 of 3 tasks: no node is left."

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.store import Store
+from tests.support.data_cluster import db
 
 CPU = 1_000_000_000
 GIB = 1 << 30
@@ -219,6 +220,7 @@ def test_failing_slot_shows_its_next_attempt(cluster) -> None:
     (failing,) = ask(cluster, service="web").failing
     assert (failing.slot, len(failing.attempts)) == (1, 1)
     assert failing.next_attempt_at_ns == cluster.now_ns + 7 * SECOND
+    assert failing.outlook.startswith("It restarts after its restart delay")
     cluster.pass_time(8)
     (failing,) = ask(cluster, service="web").failing
     assert (failing.outlook, failing.next_attempt_at_ns) == ("It is running again.", 0)
@@ -305,3 +307,44 @@ def test_start_first_update_is_blocked_by_own_tasks(cluster):
     (waiting,) = ask(cluster, service="web").waiting
     assert (waiting.tasks, len(waiting.refusals)) == (1, 3)
     assert waiting.advice.endswith("Update with --update-order stop-first.")
+
+
+def test_restarted_task_waits_for_a_node_and_then_starts(cluster) -> None:
+    only = api.Placement(constraints=["node.hostname==a"])
+    cluster.create_service("web", cluster.spec(1, placement=only))
+    cluster.obey()
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
+    cluster.pass_time(6)
+    answer = ask(cluster, service="web")
+    assert answer.failing[0].outlook == "It restarts when a node can run it."
+    assert not answer.problems, "the details replace the summary"
+    assert [r.hostname for r in ask(cluster, node="b").waiting[0].refusals] == ["b"]
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
+    assert ask(cluster, service="web").failing[0].outlook == "It is starting again."
+
+
+def test_own_reservation_does_not_count_against_a_task(cluster) -> None:
+    cluster.create_service("web", cluster.spec(2, resources=reserving(nano_cpus=4 * CPU)))
+    answer = ask(cluster, service="web")
+    assert [p.reason for p in answer.placed] == ["2 of 3 nodes could run it."] * 2
+    assert [problem.id for problem in answer.problems] == ["tasks:web"]
+    assert [r.hostname for r in ask(cluster, task="web.1").placed[0].refusals] == ["b"]
+
+
+def test_global_service_that_fills_its_nodes_skips_none(cluster) -> None:
+    cluster.create_service("agent", cluster.spec(None, resources=reserving(nano_cpus=4 * CPU)))
+    cluster.obey()
+    answer = ask(cluster, service="agent")
+    assert (list(answer.waiting), answer.note) == ([], "")
+
+
+def test_task_stays_with_its_volume_and_counts_while_up(cluster) -> None:
+    cluster.create_service("db", db("data:/d"))
+    cluster.obey()
+    task, node = ask(cluster, task="db.1"), ask(cluster, node="a")
+    assert task.placed[0].reason == "Its volume data is there."
+    assert (task.running, node.running, node.note) == (1, 1, "")
+    cluster.say_goodbye("a")
+    task, node = ask(cluster, task="db.1"), ask(cluster, node="a")
+    assert (task.running, node.running, node.note) == (0, 0, "")

@@ -299,6 +299,14 @@ def test_demo_node_gets_no_task_that_needs_a_container(routed):
     assert routed.spread(create_service(routed, "web", "", 4)) == {"b": 2, "c": 2}
 
 
+@pytest.mark.parametrize(
+    "fields", [{"address": "2001:db8::1"}, {"mtu": 706}, {"mtu": 65_536}, {"port": 65_535}]
+)
+def test_unusual_data_path_reaches_other_nodes(routed, fields):
+    report_path(routed, "a", **fields)
+    assert Agent(routed, "b").nodes["a"].HasField("data_path")
+
+
 def test_encrypted_task_waits_for_a_node_with_wireguard(routed):
     create_network(routed, "back", encrypted=True)
     web = create_service(routed, "web", "back")
@@ -317,11 +325,16 @@ def test_encrypted_task_waits_for_a_node_with_wireguard(routed):
         {"address": "192.0.2.1\n"},
         {"address": "192.0.2.0/24"},
         {"address": "::ffff:c000:201"},
+        {"address": "0.0.0.0"},
+        {"address": "255.255.255.255"},
+        {"address": "2001:DB8::1"},
+        {"wireguard_key": bytes(32)},
+        {"lacks": "no VXLAN"},
         {"address": "224.0.0.1"},
         {"address": "example.com"},
         {"port": 65_536},
-        {"mtu": 49},
-        {"mtu": 2**31},
+        {"mtu": 705},
+        {"mtu": 65_537},
         {"wireguard_key": b"short"},
         {"machine": 'x"\n'},
         {"address": "; flush ruleset", "lacks": "nothing"},

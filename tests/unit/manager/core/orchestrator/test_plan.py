@@ -13,6 +13,7 @@ from swarm.manager.core.validate import node as validate_node
 from swarm.manager.core.validate import service as validate
 from swarm.model.defaults import with_defaults
 from swarm.model.tasks import is_desired_running
+from tests.support.data_cluster import db
 
 CPU = 1_000_000_000
 
@@ -139,6 +140,7 @@ def test_freed_resources_go_to_waiting_tasks(cluster) -> None:
     answer = plan_of(cluster, remove)
     assert answer.tasks_stopped == 3
     assert not answer.objects[0].HasField("new_service")
+    assert (answer.objects[0].id, answer.objects[0].name) == ("big", "big")
 
 
 def test_plan_omits_unrelated_work_in_progress(cluster) -> None:
@@ -187,6 +189,57 @@ def test_plan_from_a_stale_read_is_rejected(cluster) -> None:
     change.update_service.check_index = seen
     with pytest.raises(InvalidRequest, match=f"since --check-index {seen}"):
         plan_of(cluster, change)
+
+
+def test_plan_of_a_drain_lists_only_newly_waiting_tasks(cluster) -> None:
+    make(cluster, "web", cluster.spec(3, **needing(4)))
+    make(cluster, "huge", cluster.spec(1, **needing(5)))
+    cluster.obey()
+    change = drained(cluster, "a")
+    answer = plan_of(cluster, change, change)
+    assert [group.service_name for group in answer.waiting] == ["web"]
+    (node,) = answer.objects
+    assert (node.old_node, node.new_node) == (cluster.store.node("a").spec, change.update_node.spec)
+    (group,) = plan_of(cluster, changed(cluster, "huge", replicas=2)).waiting
+    assert (group.service_name, group.tasks) == ("huge", 2)
+    change.update_node.check_index = 1
+    with pytest.raises(InvalidRequest, match="since --check-index 1"):
+        plan_of(cluster, change)
+
+
+@pytest.mark.parametrize(
+    ("source", "drain", "warning"),
+    [
+        ("data", None, "It stops until a is active again. To take the volume along"),
+        ("data", {}, "It keeps running. To take the volume along"),
+        ("data", {"move_volumes": True}, None),
+        ("/srv", {"move_volumes": True}, "It keeps running. Bind mounts aren't copied."),
+    ],
+)
+def test_plan_of_a_drain_warns_of_data_that_stays(cluster, source, drain, warning) -> None:
+    cluster.unnamed_data["db"] = [source] if source.startswith("/") else []
+    make(cluster, "db", db(f"{source}:/d"))
+    cluster.obey()
+    change = drained(cluster, "a")
+    if drain is not None:
+        change.update_node.spec.MergeFrom(api.NodeSpec(drain={"max_unavailable": 1, **drain}))
+    found = plan_of(cluster, change).warnings
+    assert [warning in text for text in found] == ([True] if warning else [])
+    change.update_node.spec.availability = api.NODE_AVAILABILITY_PAUSE
+    assert not plan_of(cluster, change).warnings
+
+
+def test_plan_of_a_rollback_shows_the_earlier_spec(cluster) -> None:
+    make(cluster, "web", cluster.spec(1))
+    commit(cluster, changed(cluster, "web", image="nginx:2"))
+    change = api.PlannedChange(update_service={"service_id": "web", "rollback": True})
+    assert plan_of(cluster, change).objects[0].new_service.task.container.image == "nginx"
+
+
+def test_plan_that_nobody_waits_for_is_cut_off(cluster) -> None:
+    changes = [new("web", cluster.spec(1))]
+    answer = plan(cluster.store, changes, cluster.ids, cluster.now_ns, lambda: False)
+    assert (answer.cut_off, answer.tasks_started) == (True, 0)
 
 
 def test_a_large_update_takes_few_turns(new_cluster) -> None:

@@ -4,9 +4,11 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.allocator.revision import same_revision
+from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.rebalance import Rebalancer
+from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.quarantine import REASON_CHARS_MAX, Failure
 from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
@@ -295,3 +297,35 @@ def test_quarantine_leaves_other_waiting_tasks_queued(cluster, plant):
     in_scheduler(plant)
     cluster.add_node("d")
     assert (cluster.spread("bad"), cluster.spread("web")) == ({"": 1}, {"d": 1})
+
+
+def test_node_that_breaks_a_service_is_quarantined_instead(cluster, plant):
+    plant(NodeInfo, "add_claim", lambda info, *_: info.node.id == "b")
+    cluster.create_service("web", cluster.spec(replicas=4))
+    cluster.obey()
+    assert [failure.row for failure in cluster.failures] == [(api.TABLE_NODE, "b")]
+    assert cluster.spread("web") == {"a": 2, "c": 2}
+    answer = explain(cluster.store, api.ExplainRequest(node="b"), cluster.now_ns)
+    assert "Value out of range" in answer.quarantine
+    assert (answer.node.node.id, answer.problems[0].id) == ("b", "quarantine:b")
+
+
+def test_service_is_released_when_the_suspect_node_is_gone(cluster, plant):
+    plant(NodeInfo, "rank_for", lambda info, *_: info.node.id == "b")
+    cluster.create_service("web", cluster.spec(replicas=4))
+    cluster.obey()
+    assert [failure.row for failure in cluster.failures] == [(api.TABLE_SERVICE, "web")]
+    cluster.remove_node("b")
+    cluster.obey()
+    assert cluster.spread("web") == {"a": 2, "c": 2}
+
+
+def test_quarantined_service_is_explained_by_its_error(cluster, in_restart_policy):
+    cluster.create_service("bad", cluster.spec(replicas=2))
+    cluster.obey()
+    cluster.report(cluster.running("bad")[0], api.TASK_STATE_FAILED)
+    for request in (api.ExplainRequest(service="bad"), api.ExplainRequest(task="bad.2")):
+        answer = explain(cluster.store, request, cluster.now_ns)
+        assert ("Value out of range" in answer.quarantine, answer.running) == (True, 1)
+    (problem,) = problems_of_service(cluster.store, cluster.store.service("bad"), cluster.now_ns)
+    assert problem.id == "quarantine:bad"
