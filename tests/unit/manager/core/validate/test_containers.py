@@ -375,3 +375,13 @@ def test_container_on_a_down_node_cannot_be_killed(docker):
     docker.say_goodbye("a")
     with pytest.raises(InvalidRequest, match="is not running"):
         containers.kill(docker.store, signal(task, "KILL"), "user")
+
+
+def test_start_never_takes_the_port_of_a_service(docker):
+    spec = docker.spec(1, restart={"condition": NEVER})
+    spec.endpoint.ports.add(target_port=80, published_port=80)
+    docker.create_service("web", spec, spec.endpoint.ports)
+    docker.report(docker.tasks("web")[0], api.TASK_STATE_COMPLETE)
+    docker.create(port=80)
+    with pytest.raises(InvalidRequest, match="port '80' is already in use"):
+        docker.start()

@@ -321,3 +321,10 @@ def test_archive_that_swaps_names_is_rejected_with_a_remedy(store: Store) -> Non
     commit(store, images.tag(store, A[7:19], "web:2", "me"))
     commit(store, images.register(store, swapped, "me"))
     assert names(store) == {A: ["web:2"], B: ["web:1"]}
+
+
+def test_pinned_digest_is_kept_when_its_tag_has_moved(store: Store) -> None:
+    commit(store, images.register(store, [image(B, "web:1")], "me"))
+    container = api.ContainerSpec(image=f"web:1@{A}")
+    images.pin_digest(store, container)
+    assert container.image == f"web:1@{A}"

@@ -8,8 +8,11 @@ from google.protobuf.text_format import Parse
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate.service_spec import check, warnings_about
+from swarm.model.containers import new_container_spec
 from swarm.model.defaults import with_defaults
+from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, CANARY_PROMOTE_AFTER
 
+AUTOSCALED = {AUTOSCALE_CPU.label: "0.5", AUTOSCALE_MAX.label: "3"}
 GOOD = 'annotations { name: "web" } task { container { image: "nginx" } }'
 
 
@@ -311,3 +314,25 @@ def test_settings_without_an_effect_are_warned_of() -> None:
     preference, label = warnings_about(service)
     assert "spread=node.id is ignored" in preference
     assert "swarm.rebalance has no effect on a container" in label
+
+
+@pytest.mark.parametrize(
+    ("labels", "warning"),
+    [
+        ({CANARY_PROMOTE_AFTER.label: "1m"}, "has no effect without"),
+        ({CANARY_PROMOTE_AFTER.label: "1m", CANARY.label: "2"}, "only 1 of 2 can be canaries"),
+        ({**AUTOSCALED, CANARY.label: "2"}, "an idle service gets fewer canaries"),
+    ],
+)
+def test_canary_that_cannot_be_honoured_is_warned_of(labels: dict, warning: str) -> None:
+    service = spec("replicated { replicas: 2 }")
+    service.annotations.labels.update(labels)
+    (found,) = warnings_about(service)
+    assert warning in found
+
+
+def test_single_container_cannot_be_autoscaled() -> None:
+    for single in (new_container_spec(), spec("remove_after_ns: 0")):
+        single.annotations.MergeFrom(api.Annotations(name="web", labels=AUTOSCALED))
+        with pytest.raises(InvalidRequest, match="can't be autoscaled"):
+            check(single)

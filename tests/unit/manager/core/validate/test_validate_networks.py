@@ -11,6 +11,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.network_diagnosis import list_conflicts
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import networks, objects, service
+from swarm.model.messages import copy_with
 from swarm.model.networks import fill_settings
 from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
@@ -276,3 +277,14 @@ def test_fixed_address_needs_a_subnet_and_a_single_task(store, network, fields, 
     spec.task.networks.add(network_id=network, fixed_address="10.0.0.5")
     with pytest.raises(InvalidRequest, match=message):
         networks.resolve_references(store, spec)
+
+
+def test_update_changes_aliases_but_ignores_their_order(store):
+    create(store)
+    apply(store, service_creation(store, "back", aliases=["a", "b"]))
+    key = store.service_by_name("web").id
+    for given, stored in ((["b", "a"], ["a", "b"]), (["c", "a"], ["c", "a"])):
+        spec = copy_with(store.current_spec(key))
+        spec.task.networks[0].aliases[:] = given
+        apply(store, service.update(store, key, 0, spec, ""))
+        assert store.current_spec(key).task.networks[0].aliases == stored
