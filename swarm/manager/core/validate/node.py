@@ -205,7 +205,9 @@ def _is_irreplaceable(view: View, record: api.VolumeRecord) -> bool:
     siblings = view.find(api.VolumeRecord, by_owner, record.service_id)
     rows = siblings or records.records_named(view, record.name)
     written = (row for row in rows if row.writers and row.target == record.target)
-    return records.holds_data(record) or [row.id for row in islice(written, 2)] == [record.id]
+    # A record outlives its node, in case the machine joins again.
+    left = (row.id for row in written if view.node(row.node_id) is not None)
+    return records.holds_data(record) or list(islice(left, 2)) == [record.id]
 
 
 def _check_demotion(

@@ -5,7 +5,8 @@ import pytest
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Draft, Store
-from swarm.manager.core.validate import node
+from swarm.manager.core.validate import node, objects
+from tests.support.data_cluster import DataCluster, db
 
 
 def commit(store: Store, *transactions: api.Transaction) -> list[int]:
@@ -211,3 +212,13 @@ def test_update_is_rejected_if_the_plan_is_outdated() -> None:
     node.update(store, "n2", 0, api.NodeSpec(), set(), "x", check_index=written)
     with pytest.raises(InvalidRequest, match="since --check-index"):
         node.update(store, "n2", 0, api.NodeSpec(), set(), "x", check_index=written - 1)
+
+
+@pytest.mark.parametrize("mounts", [["data:/d"], ["/d", "/e"]])
+def test_only_last_node_of_a_global_service_holds_its_data(mounts: list[str]) -> None:
+    cluster = DataCluster()
+    cluster.deploy(db(*mounts, replicas=None))
+    cluster.request(objects.create(api.BackupTarget(id="t", name="disk", node_id="b"), ""))
+    cluster.request(node.remove(cluster.store, "a", True, "x"))
+    with pytest.raises(InvalidRequest, match=r"b has data.*will join again.*the target disk"):
+        node.remove(cluster.store, "b", True, "x")
