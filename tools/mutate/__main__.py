@@ -8,6 +8,7 @@ import os
 import random
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -69,11 +70,18 @@ def main(
     with TemporaryDirectory() as folder:
         # The forks end abruptly, and don't remove their temporary folders.
         os.environ["PYTEST_DEBUG_TEMPROOT"] = folder
+        # The forks have their own sessions, so only this process can end them.
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) == signal.SIG_DFL:
+                signal.signal(number, signal.default_int_handler)
         gc.enable()
         options = ["-qq", "--capture=sys", "--tb=no", "--timeout=0"]
         pytest.main([*options, *shlex.split(tests)], plugins=[trials])
     if len(verdicts) < len(mutations):
-        raise click.UsageError(f"The tests didn't finish. Try them alone with: pytest {tests}")
+        click.echo(
+            f"The tests didn't finish. Unless you stopped them, try: pytest {tests}", err=True
+        )
+        sys.exit(2)
     killed = sum(bool(verdict.killer) for verdict in verdicts)
     click.echo(f"The tests killed {killed} of {len(mutations)} mutations.")
     sys.exit(int(killed < len(mutations)))
@@ -81,7 +89,7 @@ def main(
 
 def _list_files(paths: tuple[Path, ...]) -> list[Path]:
     files = (file for path in paths for file in (path.rglob("*.py") if path.is_dir() else [path]))
-    return sorted({Path(os.path.relpath(file)) for file in files})
+    return sorted({Path(os.path.relpath(file)) for file in files if file.suffix == ".py"})
 
 
 def _list_candidates(files: list[Path], since: str | None, again: TextIO | None) -> list[Mutation]:

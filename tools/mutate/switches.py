@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec
 from importlib.util import spec_from_file_location
 from types import CodeType, ModuleType
@@ -26,6 +26,7 @@ class Switches:
         self.active: int | None = None
         self.reached: set[int] = set()
         self._code_by_module: dict[str, CodeType] = {}
+        self._cache_clearers: set[Callable[[], None]] = set()
         inserter = _Inserter(mutations)
         for path, tree in {mutation.path: mutation.tree for mutation in mutations}.items():
             name = ".".join(path.with_suffix("").parts).removesuffix(".__init__")
@@ -46,6 +47,15 @@ class Switches:
     def exec_module(self, module: ModuleType) -> None:
         vars(module).update(__is_on__=self._is_on, __force__=self._force)
         exec(self._code_by_module[module.__name__], vars(module))
+        self._cache_clearers.update(
+            value.cache_clear for value in vars(module).values() if hasattr(value, "cache_clear")
+        )
+
+    def reset(self) -> None:
+        """Forget the reached mutations, and the cached results that would hide them from a test."""
+        self.reached = set()
+        for clear in self._cache_clearers:
+            clear()
 
     def _is_on(self, index: int) -> bool:
         self.reached.add(index)

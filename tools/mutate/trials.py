@@ -10,9 +10,11 @@ import signal
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from itertools import accumulate, groupby, islice, pairwise
+from itertools import accumulate, groupby, islice
 from multiprocessing import connection, get_context
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +44,7 @@ class Verdict:
 class _Test:
     item: pytest.Item
     cpu_s: float
+    duration_s: float
     reached_by_path: Counter[Path]
 
 
@@ -79,22 +82,24 @@ class Trials:
         for file, results in _map_in_forks(self._measure, files, self._jobs):
             if results is None:
                 pytest.exit(f"{file[0].path} crashes without any mutation. Fix it first.")
-            for item, (passed, cpu_s, reached) in zip(file, results, strict=True):
+            for item, (passed, cpu_s, duration_s, reached) in zip(file, results, strict=True):
                 if not passed:
                     print(f"{item.nodeid} fails without any mutation, so it isn't used.")
                     continue
-                test = _Test(item, cpu_s, Counter(self._mutations[one].path for one in reached))
+                paths = Counter(self._mutations[one].path for one in reached)
+                test = _Test(item, cpu_s, duration_s, paths)
                 for index in reached:
                     self._reaching[index].append(test)
 
-    def _measure(self, items: list[pytest.Item]) -> list[tuple[bool, float, set[int]]]:
-        """Return whether each test passes, its CPU seconds, and the mutations that it reaches."""
+    def _measure(self, items: list[pytest.Item]) -> list[tuple[bool, float, float, set[int]]]:
+        """Return whether each test passes, its CPU time, its duration and its mutations."""
         results = []
-        for item, following in pairwise([*items, None]):
-            self._switches.reached = set()
-            start = time.process_time()
-            passed = _passes(item, following)
-            results.append((passed, time.process_time() - start, self._switches.reached))
+        for item in items:
+            self._switches.reset()
+            cpu_start, start = time.process_time(), time.monotonic()
+            passed = _passes(item)
+            cpu_s, duration_s = time.process_time() - cpu_start, time.monotonic() - start
+            results.append((passed, cpu_s, duration_s, self._switches.reached))
         return results
 
     def _choose_tests(self, index: int) -> list[_Test]:
@@ -109,18 +114,20 @@ class Trials:
     def _try(self, index: int) -> str:
         """Return the first test that fails with this mutation, or an empty string."""
         self._switches.active = index
-        for test, following in pairwise([*self._choose_tests(index), None]):
+        self._switches.reset()
+        for test in self._choose_tests(index):
             # Both signals kill this process.
             signal.setitimer(signal.ITIMER_PROF, _SLOWDOWN_MAX * test.cpu_s + _CPU_SLACK_S)
-            signal.setitimer(signal.ITIMER_REAL, _SLOWDOWN_MAX * test.cpu_s + _WAIT_SLACK_S)
-            if not _passes(test.item, following and following.item):
+            signal.setitimer(signal.ITIMER_REAL, _SLOWDOWN_MAX * test.duration_s + _WAIT_SLACK_S)
+            if not _passes(test.item):
                 return test.item.nodeid
         return ""
 
 
-def _passes(item: pytest.Item, following: pytest.Item | None) -> bool:
+def _passes(item: pytest.Item) -> bool:
+    """Run a test with fresh fixtures. A shared one would count only for its first test."""
     failed_before = item.session.testsfailed
-    item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
+    item.config.hook.pytest_runtest_protocol(item=item, nextitem=None)
     return item.session.testsfailed == failed_before
 
 
@@ -130,27 +137,39 @@ def _map_in_forks(
     """Yield each argument with its result, or with None if its process has died."""
 
     def run_silently(argument: object, sender: connection.Connection) -> None:
+        os.setsid()
         for descriptor in (1, 2):
             os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
         sender.send(function(argument))
 
     waiting, running = iter(arguments), {}
-    while True:
-        for argument in islice(waiting, jobs - len(running)):
-            receiver, sender = connection.Pipe(duplex=False)
-            process = get_context("fork").Process(target=run_silently, args=(argument, sender))
-            process.start()
-            sender.close()
-            running[receiver] = argument, process
-        if not running:
-            return
-        for receiver in connection.wait(running):
-            argument, process = running.pop(receiver)
-            try:
-                result = receiver.recv()
-            except EOFError:
-                result = None
-            # A failed test may have left threads that would keep the process alive.
-            process.kill()
-            process.join()
-            yield argument, result
+    try:
+        while True:
+            for argument in islice(waiting, jobs - len(running)):
+                receiver, sender = connection.Pipe(duplex=False)
+                process = get_context("fork").Process(target=run_silently, args=(argument, sender))
+                process.start()
+                sender.close()
+                running[receiver] = argument, process
+            if not running:
+                return
+            for receiver in connection.wait(running):
+                argument, process = running.pop(receiver)
+                try:
+                    result = receiver.recv()
+                except EOFError:
+                    result = None
+                _kill_group(process)
+                yield argument, result
+    finally:
+        for _, process in running.values():
+            _kill_group(process)
+
+
+def _kill_group(process: BaseProcess) -> None:
+    """Kill a fork, with the threads and processes that a failed test has left."""
+    process.kill()
+    # The group may not exist yet. On macOS, a group of zombies refuses signals.
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.join()

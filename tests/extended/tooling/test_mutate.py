@@ -1,5 +1,6 @@
 """Runs the program behind `make mutate` on a small project with a known gap in its tests."""
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -64,3 +65,29 @@ def test_branch_gets_only_the_mutations_of_its_lines():
     assert mutate("--since", "HEAD") == (2, [])
     Path("rules.py").write_text(CODE.replace("is_owner", "owns"))
     assert mutate("--since", "HEAD") == (1, [GAP, "The tests killed 2 of 3 mutations."])
+
+
+def test_caches_and_shared_fixtures_hide_no_mutation():
+    Path("rules.py").write_text("import functools\nport = functools.cache(lambda: 80)\n")
+    Path("test_rules.py").write_text("""
+import pytest, rules
+rules.port()
+@pytest.fixture(scope="module")
+def port(): return rules.port()
+def test_loose(port): assert port
+def test_exact(port): assert port == 80
+""")
+    assert mutate() == (0, ["The tests killed 1 of 1 mutations."])
+
+
+def test_processes_that_a_test_leaves_are_killed():
+    Path("test_rules.py").write_text("""
+import fcntl, subprocess
+def test_leaves_a_process():
+    with open("lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        subprocess.Popen(["sleep", "600"], stdout=lock)
+""")
+    mutate()
+    with Path("lock").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # This blocks while the process lives.
