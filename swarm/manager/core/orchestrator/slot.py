@@ -470,11 +470,15 @@ def _may_overlap(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
 def _is_rollback_target(
     ctx: PassContext, service: api.Service, old: api.Task, current: api.Task
 ) -> bool:
-    """Return True if the service was rolled back to the revision that `old` still runs."""
+    """Return True if the service was rolled back to the revision that `old` still runs.
+
+    If that revision is withheld from the replica, `old` stays only until `current` has started.
+    """
     return (
         old.revision == service.task_revision != current.revision
         and not is_terminal(old)
         and may_stay(ctx, old)
+        and (old.revision == ctx.target_revision(slot_key(old)) or _may_overlap(ctx, old, current))
     )
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from tests.unit.manager.core.orchestrator.test_rolling_drain import drain
 
 SECOND = 1_000_000_000
 HOUR = 3600 * SECOND
@@ -333,3 +334,22 @@ def test_update_is_not_blamed_for_a_replica_that_has_passed(cluster):
     for _ in range(2):
         cluster.report(*cluster.live("web"), api.TASK_STATE_REJECTED)
     assert cluster.store.service("web").update.state != api.UPDATE_STATE_PAUSED
+
+
+def test_drain_moves_an_updated_replica_of_a_paused_update(cluster):
+    cluster.create_service("web", cluster.spec(replicas=2))
+    cluster.obey()
+    spec = cluster.spec(replicas=2, image="nginx:2")
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    cluster.update_service("web", spec)
+    updated, broken = (task for task in cluster.tasks("web") if task.by_update)
+    cluster.report(updated, api.TASK_STATE_RUNNING)
+    cluster.report(broken, api.TASK_STATE_FAILED)
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_PAUSED
+
+    drain(cluster, updated.node_id)
+
+    assert updated.id in {task.id for task in cluster.running("web")}
+    cluster.obey()
+    assert updated.node_id not in cluster.spread("web")
+    assert sorted(task.slot for task in cluster.running("web")) == [1, 2]
