@@ -252,3 +252,17 @@ def test_user_reads_own_records_and_those_of_own_stacks(author, stacks, is_visib
     user = api.User(id="d", spec=api.UserSpec(role=api.USER_ROLE_VIEWER, stacks=["shop"]))
     record = api.AuditRecord(caller=api.Caller(user_id=author), stacks=stacks)
     assert audit.may_read(user, record) is is_visible
+
+
+def test_former_stack_sees_no_later_change_of_a_service(cluster: SmallCluster) -> None:
+    store, spec = cluster.store, cluster.spec(0)
+    spec.annotations.name = "shop_web"
+    write(cluster, lambda: service.create(store, spec, cluster.ids, ""))
+    [row] = store.services()
+    spec.annotations.labels[STACK_LABEL] = "bank"
+    for number in range(100):
+        if store.spec(row.id, 1) is not None:
+            spec.task.container.image = f"web:{number}"
+            write(cluster, lambda: service.update(store, row.id, 0, spec, ""))
+    assert store.spec(row.id, 1) is None
+    assert "shop" not in store.audit.all_records()[-1].to_message().stacks

@@ -122,3 +122,14 @@ def test_containers_and_volumes_count_for_their_stacks(world) -> None:
         ("mounted outside", True),
         ("foreign", True),
     ]
+
+
+def test_orphaned_container_doesnt_stop_the_cleanup(world) -> None:
+    run_task(world, "orphan", ends=False)
+    world.crash()
+    world.rows.clear()
+    world.manager.tasks.clear()
+    world.held = {effects.Stop}
+    world.start()
+    world.settle()
+    assert not cleanup.held_keys([world.core.tasks["orphan"]])

@@ -311,3 +311,21 @@ def test_assignment_by_itself_ends_the_expiry_of_a_volume(is_named: bool) -> Non
     records.record_assignment(draft, task, [name] * is_named, draft.node(node_id))
     before, after = (records.get_record(view, name, node_id) for view in (cluster.store, draft))
     assert (before.HasField("expiry"), after.HasField("expiry")) == (True, False)
+
+
+def test_service_inherits_nothing_from_run_rm() -> None:
+    cluster = with_row(db())
+    cluster.down()
+    # This is the record of a container's volume that its node has failed to delete.
+    cluster.change_records(lambda row: setattr(row, "is_temporary", True))
+    cluster.deploy(db())
+    assert cluster.rows() == []
+
+
+def test_volume_stays_with_a_service_that_0_2_0_renamed() -> None:
+    cluster = with_row(db())
+    cluster.change_records(lambda row: setattr(row, "service_name", "g_old"))
+    assert aliases(cluster) == ["g_db:/d"]
+    assert [one.service_name for one in volumes.with_records(cluster.store, {}, 0)] == ["g_db"]
+    cluster.deploy(db(), db(name="g_old"))
+    assert (cluster.rows(), cluster.rows("g_old")) == (["row"], [])

@@ -7,9 +7,12 @@ from swarm.manager.core.transfers import backups, phases
 from swarm.manager.core.validate import objects, transfers
 from swarm.manager.core.validate.stack_backups import list_sets
 from swarm.model.messages import copy_with
+from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from tests.support.data_cluster import db
+from tests.support.volume_records import add_rows, record
 from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
+from tests.unit.manager.core.orchestrator.test_data_placement import labelled
 from tests.unit.manager.core.orchestrator.test_transfers import (
     add_target,
     begin,
@@ -200,3 +203,69 @@ def test_shared_volume_is_backed_up_on_time(blog) -> None:
     blog.change_target(schedule="1 23 * * *")
     blog.pass_time(48)
     assert list_started(blog) == ["g_db"]
+
+
+def test_overdue_state_still_comes_after_the_volumes(blog) -> None:
+    blog.deploy(labelled(db("g_data:/d"), BACKUP_SCHEDULE.label, "30 0 * * *"), prune=True)
+    blog.now += 2 * 3600
+    blog.reconciler.extend_deadlines(2 * 3600)
+    blog.pass_time(1)
+    assert list_started(blog) == ["g_db"]
+
+
+def test_part_that_was_just_backed_up_joins_its_stack(blog) -> None:
+    begin(blog, "backup", "g_data")
+    skip_hours(blog, 1.1)
+    finish_backups(blog)
+    assert [one.is_whole for one in list_sets(blog.found)] == [True]
+
+
+@pytest.mark.parametrize(("waiting_max", "has_rows"), [(1, True), (0, False)])
+def test_stack_waits_without_rows_if_the_queue_is_full(
+    blog, monkeypatch, waiting_max, has_rows
+) -> None:
+    monkeypatch.setattr(backups, "_WAITING_MAX", waiting_max)
+    begin(
+        blog, "restore", "old", [api.VolumeBackup(id="b", volumes=["old"])], origin="offsite/g_db"
+    )
+    skip_hours(blog, 1)
+    assert ("g_web" in list_started(blog)) == has_rows
+    assert finish_backups(blog) == EVERYTHING
+
+
+def test_volume_that_a_stack_only_reads_is_backed_up(blog) -> None:
+    blog.deploy(db("h_data:/d", name="h_db"), name="h")
+    reader = labelled(db("h_data:/d", name="g_reader"), BACKUP_SCHEDULE.label, "30 23 * * *")
+    reader.task.container.mounts[0].read_only = True
+    blog.deploy(reader)
+    skip_hours(blog, 1)
+    assert list_started(blog) == ["g_db", "g_reader", "g_web"]
+
+
+def test_schedule_of_a_removed_writer_no_longer_counts(blog) -> None:
+    admin = labelled(db("g_data:/d", name="g_admin"), BACKUP_SCHEDULE.label, "manual")
+    blog.deploy(db("g_data:/d"), admin)
+    skip_hours(blog, 1)
+    assert finish_backups(blog) == ["_cluster", "g_web"]
+    blog.remove_service(blog.task("g_admin").service_id)
+    assert "g_db" in list_started(blog)
+
+
+def test_imported_path_is_backed_up_once_it_has_a_reader(blog) -> None:
+    add_rows(blog, record("g_site", writer="", adopted=True))
+    reader = db("g_site:/d", name="g_reader", replicas=0)
+    reader.task.container.mounts[0].read_only = True
+    reader.task.container.mounts[0].volume_labels[PATH_LABEL] = "./site"
+    blog.deploy(reader, prune=True)
+    skip_hours(blog, 1)
+    assert list_started(blog) == ["g_reader"]
+
+
+def test_volume_of_another_slot_isnt_the_services_data(blog) -> None:
+    blog.deploy(db("g_{{.Task.Slot}}:/d", name="g_x", replicas=0), prune=True)
+    row = record("g_2", writer="g_x")
+    row.writers.add(service_name="removed", slot=2)
+    add_rows(blog, row)
+    skip_hours(blog, 1)
+    assert list_started(blog) == ["_cluster"]
+    assert not blog.record("g_2").backup.planned_at_ns

@@ -21,6 +21,7 @@ from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
 from swarm.model.transfers import gate_report_id, has_ended
 from tests.support.data_cluster import DataCluster, db
+from tests.support.volume_records import add_rows, record
 from tests.unit.manager.core.orchestrator.test_data_placement import labelled, lose
 from tests.unit.manager.core.orchestrator.test_transfers import (
     add_target,
@@ -756,3 +757,20 @@ def test_restore_over_an_abandoned_volume_cant_be_undone(blog) -> None:
         blog.work()
     record = blog.record("g_files")
     assert (record.node_id, record.restored.kept_id) == ("b", "")
+
+
+def test_shared_volume_has_only_one_repository(blog) -> None:
+    blog.deploy(db("g_data:/d"), labelled(db("g_data:/d", name="g_tool"), BACKUP.label, "none"))
+    blog.back_up()
+    assert [origin.repository for origin in blog.found] == ["g_db", "g_web"]
+
+
+def test_folder_is_restored_despite_a_namesake_elsewhere(blog) -> None:
+    blog.unnamed_data["g_db"] = ["/srv"]
+    blog.deploy(labelled(db("g_data:/d", "/srv:/x"), BACKUP_FOLDERS.label, "/srv"))
+    blog.back_up()
+    keys = blog.begin_restore()
+    add_rows(blog, record("/srv", "c", "unrelated"))
+    blog.propose(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, "/srv@a"))
+    blog.work()
+    assert [row_of(blog, key).error for key in keys] == ["", ""]

@@ -304,3 +304,26 @@ def test_copy_doesnt_scale_a_writer_that_has_become_global(cluster) -> None:
     cluster.update_service("db", with_volume(cluster, replicas=None))
     work(cluster)
     assert (row_of(cluster, key).writer_ids, len(cluster.running("db"))) == ([], 3)
+
+
+def test_copy_ends_together_with_the_writers_waiting_task(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    key = copy(cluster)
+    work(cluster, until="install")
+    assert cluster.live("db")
+    cluster.slow = True
+    answer(cluster, *list_steps(cluster)["install"])
+    cluster.apply(*cluster.in_flight)
+    assert row_of(cluster, key).ended_at_ns
+    assert not cluster.live("db"), "a busy leader could still place the task on the original"
+
+
+def test_global_writer_counts_only_while_it_has_a_task(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    cluster.create_service("agent", with_volume(cluster, replicas=None))
+    with pytest.raises(InvalidRequest, match="global service agent"):
+        copy(cluster, "a:data")
+    cluster.obey()
+    cluster.update_service("agent", with_volume(cluster, replicas=None, placement=on("b")))
+    cluster.obey()
+    assert not row_of(cluster, copy(cluster, "a:data")).error

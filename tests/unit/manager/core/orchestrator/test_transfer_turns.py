@@ -194,3 +194,53 @@ def test_stack_that_has_waited_long_still_pauses_together() -> None:
     skip_hours(blog, 3)
     blog.work()
     assert blog.record().backup.whole_set_id == key
+
+
+def test_finished_part_frees_its_repository() -> None:
+    blog = with_services()
+    blog.begin_backup()
+    blog.work(skip=lambda node, step: node == "b" and is_upload(node, step))
+    assert not reason_of(blog, begin(blog, "backup", "g_data"))
+
+
+def test_set_doesnt_wait_for_the_rival_of_a_failed_part() -> None:
+    blog = with_services()
+    found = [api.VolumeBackup(id="b", volumes=["old"])]
+    begin(blog, "restore", "old", found, origin="offsite/g_db", to_node="b")
+    _, files = blog.begin_backup()
+    assert reason_of(blog, files) == "the restore of old"
+    blog.say_goodbye("a")
+    assert not reason_of(blog, files)
+
+
+def test_parts_that_wait_to_download_hold_up_nobody(crowded) -> None:
+    spec = db("g_z:/d", name="g_z")
+    spec.task.placement.constraints.append("node.hostname==a")
+    crowded.deploy(spec)
+    crowded.back_up()
+    crowded.begin_restore()
+    crowded.work(skip=has_action("download"))
+    found = [api.VolumeBackup(id="b", volumes=["old"])]
+    key = begin(crowded, "restore", "old", found, origin="offsite/old", to_node="b")
+    assert not reason_of(crowded, key)
+
+
+def test_part_downloads_while_the_others_are_prepared(crowded, monkeypatch) -> None:
+    crowded.deploy(
+        db("g_data:/d"), crowded.store.current_spec(crowded.task("g_x").service_id), prune=True
+    )
+    crowded.back_up()
+    crowded.begin_restore()
+    monkeypatch.setattr("swarm.manager.core.transfers.turns.PER_NODE_MAX", 1)
+    key = crowded.list_steps()[0][1].transfer_id
+    crowded.work(skip=lambda _, step: step.transfer_id != key or step.HasField("download"))
+    assert nodes_at(crowded, "download") == ["a"]
+
+
+def test_transfer_continues_after_a_pass_that_was_full(crowded, monkeypatch) -> None:
+    for name in ("g_data", "g_x"):
+        begin(crowded, "backup", name)
+    monkeypatch.setattr("swarm.manager.core.transfers.agenda._DECISIONS_PER_PASS", 1)
+    node, step = crowded.list_steps()[-1]
+    crowded.change_node(node, lambda row: row.description.step_results.add(step_id=step.id))
+    assert nodes_at(crowded, "back_up") == ["a"]

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.recovery import new_cluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import replacement_of
@@ -15,17 +16,21 @@ from swarm.manager.core.validate import node as nodes
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SHARED_VOLUMES
+from swarm.model.transfers import is_running
 from tests.support.small_cluster import SmallCluster
+from tests.support.volume_records import add_rows, record
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,
     DRAIN,
+    UNDO,
     choose,
     crash,
     have,
     labelled,
     lose,
+    mounting,
     node_of,
     on,
     remove,
@@ -941,3 +946,122 @@ def test_volumes_are_restored_after_all_were_abandoned(cluster) -> None:
     begin(cluster, "restore", found=[FOREIGN], origin="offsite/db", to_node="b")
     work(cluster)
     assert start(cluster, "new", database(cluster)) == "b"
+
+
+def list_drained(cluster) -> list[str]:
+    """Return the nodes from which a drain is moving volumes."""
+    rows = cluster.store.rows(api.Transfer)
+    return [row.node_id for row in rows if row.by_drain and is_running(row)]
+
+
+def test_drain_moves_a_volume_that_is_wanted_again(cluster) -> None:
+    add_rows(cluster, record("old", "b", abandoned=True), record("/srv", "b", adopted=True))
+    have(cluster, "b", "old")
+    drain(cluster, "b")
+    assert not cluster.store.rows(api.Transfer)
+    choose(cluster, UNDO, "b", volume="old")
+    assert list_drained(cluster) == ["b"]
+
+
+def test_drain_takes_over_from_a_cancelled_move(cluster) -> None:
+    key = begin(cluster, "move")
+    drain(cluster, "a")
+    cluster.request(transfers.cancel(cluster.store, key, "user"))
+    assert list_drained(cluster) == ["a"]
+
+
+def test_drain_doesnt_wait_for_other_nodes_transfers(cluster) -> None:
+    add_rows(cluster, record("own", "b"), record("own", "c", slot=2))
+    drain(cluster, "b")
+    answer(cluster, *next(iter(list_steps(cluster).values())), error="no space left")
+    begin(cluster, "restore", found=[FOREIGN])  # The manager c opens the repository.
+    drain(cluster, "c")
+    assert list_drained(cluster) == ["c"]
+
+
+def test_drain_retries_when_the_clock_is_set_back(cluster) -> None:
+    drain(cluster, "a")
+    answer(cluster, *list_steps(cluster)["fetch_images"], error="no space left")
+    assert not list_drained(cluster)
+    skip_hours(cluster, -1)
+    assert list_drained(cluster) == ["a"]
+
+
+def test_move_continues_when_the_last_reader_has_stopped(cluster) -> None:
+    start(cluster, "reader", mounting(cluster, "data:ro"))
+    remove(cluster, "db")
+    begin(cluster, "move", to_node="b")
+    work(cluster)
+    assert node_of(cluster, "reader") == "b"
+
+
+def test_volume_without_writers_moves_to_another_node(cluster) -> None:
+    add_rows(cluster, record("read", "b", writer=""))
+    assert row_of(cluster, begin(cluster, "move", "read")).to_node_id == "c"
+
+
+def test_move_replaces_no_volume_that_a_task_reads(cluster) -> None:
+    job = mounting(cluster, "files:ro", placement=on("b"))
+    job.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    start(cluster, "job", job)
+    add_rows(cluster, record("files"))
+    with pytest.raises(InvalidRequest, match="b has its own volume files"):
+        begin(cluster, "move", "files", node="a", to_node="b")
+    cluster.slow = True  # The leader has yet to react to the end of the job.
+    cluster.report(cluster.running("job")[0], api.TASK_STATE_COMPLETE)
+    begin(cluster, "move", "files", node="a", to_node="b")
+
+
+def test_volume_can_move_to_the_folder_of_its_replica(cluster) -> None:
+    spec = database(cluster)
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_BIND, source="/srv", target="/srv")
+    add_rows(cluster, record("/srv", "b", "db"))
+    cluster.update_service("db", spec)
+    begin(cluster, "move", to_node="b")
+    work(cluster)
+    assert node_of(cluster, "db") == "b"
+
+
+def test_move_fails_if_its_destination_is_in_quarantine(cluster) -> None:
+    key = begin(cluster, "move", to_node="b")
+    cluster.expects_failures = True
+    failure = Failure((api.TABLE_NODE, "b"), "", ValueError(), is_new=True)
+    cluster.reconciler.quarantine_objects([failure])
+    cluster.run()
+    assert row_of(cluster, key).error == "Node b is in quarantine."
+
+
+def test_backup_waits_until_its_rivals_end_is_committed(cluster) -> None:
+    keys = [begin(cluster, "backup")]
+    work(cluster, until="back_up")
+    keys.append(begin(cluster, "backup"))
+    cluster.slow = True
+    answer(cluster, *list_steps(cluster)["back_up"])
+    change_record(cluster, "data@a", adopted=True)  # The store now rejects the backup's end.
+    cluster.apply(*cluster.in_flight)
+    assert [is_running(row_of(cluster, key)) for key in keys] == [True, False]
+
+
+def test_node_gets_its_steps_while_the_data_is_removed(cluster) -> None:
+    begin(cluster, "backup")
+    work(cluster, until="back_up")
+    cluster.slow = True
+    cluster.remove_service("db")
+    for key in ("data@a", "wal@a"):
+        delete(api.TABLE_VOLUME_RECORD, key)(cluster)
+    (step,) = steps.steps_of_node(cluster.store, "a").steps
+    assert (step.back_up.task_id, step.back_up.keep) == ("", {})
+
+
+def test_group_ignores_what_the_replica_mounts_elsewhere(cluster) -> None:
+    cluster.update_service("db", with_volume(cluster, placement=on("nowhere")))
+    add_rows(cluster, record("data", "b", "db"), record("wal", "b", "other"))
+    assert row_of(cluster, begin(cluster, "backup", node="b")).volumes == ["data"]
+
+
+def test_group_has_a_volume_named_after_the_platform(cluster) -> None:
+    cluster.change_node("b", lambda row: setattr(row.description.platform, "os", "linux"))
+    start(cluster, "app", mounting(cluster, "x", "y-{{.Node.Platform.OS}}", placement=on("b")))
+    cluster.scale("app", 0)
+    cluster.obey()
+    assert row_of(cluster, begin(cluster, "backup", "x")).volumes == ["x", "y-linux"]

@@ -72,3 +72,21 @@ def test_consent_to_leave_a_volume_outlasts_a_restart(cluster: DataCluster) -> N
     cluster.pass_time(6)
     cluster.deploy(db("new:/d"))
     assert cluster.task().status.data == ["new"]
+
+
+def test_outgoing_task_doesnt_leave_its_successors_volume(cluster: DataCluster) -> None:
+    run(cluster, db("old:/d"))
+    old = cluster.task()
+    cluster.update_service("g_db", db("new:/d"))
+    assert cluster.store.task(old.id).outgoing
+    cluster.report(old, api.TASK_STATE_RUNNING, health="healthy")
+    assert not find_path(cluster, db("old:/d"))
+
+
+def test_job_can_return_to_an_earlier_volume(cluster: DataCluster) -> None:
+    specs = db("old:/d"), db("new:/d")
+    for spec in specs:
+        spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    run(cluster, *specs)
+    assert cluster.task().status.data == ["new"]
+    assert not find_path(cluster, specs[0])

@@ -6,11 +6,13 @@ from swarm import api
 from swarm.manager.core.transfers.expiry import discard_steps
 from swarm.manager.core.volumes.records import get_record
 from swarm.model.messages import copy_with
+from tests.support.volume_records import add_rows, record
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ANONYMOUS,
     CHOOSE,
     choose,
     have,
+    on,
     remove,
     start,
     with_volume,
@@ -69,3 +71,31 @@ def test_restored_cluster_sends_no_old_order_to_delete(cluster) -> None:
     cluster.slow = True
     cluster.propose(lambda draft: draft.replace(copy_with(draft.cluster(), incarnation=7)))
     assert not list_discards(cluster)
+
+
+def test_volume_that_a_task_reports_doesnt_expire(cluster) -> None:
+    cluster.unnamed_data["other"] = [ANONYMOUS]
+    start(cluster, "other", cluster.spec(placement=on("a")))
+    skip_hours(cluster, WEEK_HOURS)
+    assert not list_discards(cluster)
+
+
+def test_node_is_never_told_to_discard_a_wanted_volume(cluster) -> None:
+    name, sent = "5e" * 32, []
+    cluster.create_service("stopped", with_volume(cluster, name, replicas=0))
+    cluster.followers.append(lambda _: sent.extend(list_discards(cluster)))
+    add_rows(cluster, record(name, service_id="removed"))
+    assert not sent
+
+
+def test_volume_of_a_renamed_service_expires_too(cluster) -> None:
+    cluster.create_service("renamed", cluster.spec(0))
+    add_rows(cluster, record("5e" * 32, writer="former", service_id="renamed"))
+    remove(cluster, "renamed")
+    assert list_discards(cluster)
+
+
+def test_expiry_starts_behind_many_other_records(cluster) -> None:
+    others = (record(f"data-{number}") for number in range(30))
+    add_rows(cluster, *others, record("5e" * 32, service_id="removed"))
+    assert list_discards(cluster)

@@ -14,6 +14,7 @@ from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.volumes import anonymous_name
 from tests.support.data_cluster import db
+from tests.support.volume_records import change_record
 from tests.unit.manager.core.orchestrator.test_data_placement import (
     ABANDON,
     ANONYMOUS,
@@ -339,3 +340,59 @@ def test_last_report_doesnt_revive_an_abandoned_folder(cluster) -> None:
     start(cluster, "db", with_volume(cluster, FOLDER, placement=on("a")))
     choose(cluster, ABANDON, volume=FOLDER)
     assert (list_places(cluster), cluster.spread("db")) == (["a abandoned"], {"": 1})
+
+
+def forget_record(cluster, name: str) -> None:
+    cluster.propose(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, f"{name}@a"))
+
+
+def test_deleted_task_brings_back_no_removed_volume(cluster) -> None:
+    task = assign(cluster, cluster.spec())
+    report(cluster, task, api.TASK_STATE_FAILED, data=[ANONYMOUS], targets={ANONYMOUS: "/d"})
+    forget_record(cluster, ANONYMOUS)
+    cluster.remove_service("db")
+    assert not list_places(cluster)
+
+
+def test_volume_that_a_spec_names_never_gets_an_owner(cluster) -> None:
+    task = assign(cluster, with_volume(cluster, ANONYMOUS))
+    forget_record(cluster, ANONYMOUS)
+    report(cluster, task, data=[ANONYMOUS])
+    assert not any(row.service_id for row in cluster.store.rows(api.VolumeRecord))
+
+
+def test_ending_task_doesnt_undo_the_choice_to_start_empty(cluster) -> None:
+    task = assign(cluster, cluster.spec())
+    report(cluster, task, data=[ANONYMOUS])
+    change_record(cluster, ANONYMOUS, created=False)
+    report(cluster, task, api.TASK_STATE_FAILED, data=[ANONYMOUS])
+    assert not records.get_record(cluster.store, ANONYMOUS, "a").created
+
+
+@pytest.mark.parametrize(
+    ("name", "state"), [("data", api.TASK_STATE_RUNNING), (FOLDER, api.TASK_STATE_FAILED)]
+)
+def test_report_without_news_doesnt_rewrite_the_record(cluster, name: str, state: int) -> None:
+    for service in ("db", "tool"):
+        cluster.unnamed_data[service] = [name]
+        start(cluster, service, with_volume(cluster, name, placement=on("a")))
+    before = records.get_record(cluster.store, name, "a")
+    cluster.report(cluster.running("db")[0], state, health="healthy")
+    assert records.get_record(cluster.store, name, "a") == before
+
+
+def test_each_short_global_task_gets_its_volume_recorded(cluster) -> None:
+    cluster.create_service("db", cluster.spec(None))
+    for task in cluster.live("db"):
+        report(cluster, task, api.TASK_STATE_FAILED, data=[ANONYMOUS])
+        change_record(cluster, ANONYMOUS, task.node_id, adopted=True)
+    assert list_places(cluster) == ["a", "b", "c"]
+
+
+def test_late_report_is_superseded_after_a_rename(cluster) -> None:
+    task = assign(cluster, cluster.spec())
+    cluster.say_goodbye("a")
+    cluster.pass_time(10)
+    cluster.propose(lambda draft: draft.replace(copy_with(draft.service("db"), name="renamed")))
+    report(cluster, task, data=[ANONYMOUS])
+    assert list_places(cluster) == ["a abandoned"]

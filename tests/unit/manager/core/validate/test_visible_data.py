@@ -9,6 +9,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.recovery import _next_incarnation
 from swarm.manager.core.validate import service
+from swarm.manager.core.validate.visible_data import judge_rename
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import CANARY, MULTI_WRITER, SHARED_VOLUMES
@@ -461,3 +462,19 @@ def test_refusal_suggests_a_copy_only_if_it_would_work(before, after, remedy) ->
     cluster = running(*re.findall(r"\S.*?:\S+", before))
     with pytest.raises(InvalidRequest, match=remedy):
         cluster.deploy(db(*after.split()))
+
+
+def test_inner_volume_can_be_removed_between_down_and_up() -> None:
+    cluster = running("data:/d", "cache:/d/cache")
+    cluster.down()
+    cluster.propose(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, "cache@a"))
+    cluster.deploy(db("data:/d", "cache:/d/cache"))
+    assert cluster.rows() == ["row"]
+
+
+def test_older_volume_at_the_path_doesnt_excuse_a_rename() -> None:
+    cluster = running()
+    older = record("5e" * 32, service_id="removed", service_name="g_db", target="/d")
+    add_rows(cluster, copy_with(older, slot=1))
+    old = cluster.store.service_by_name("g_db")
+    assert "none of its data" in judge_rename(cluster.store, old, db(name="g_new"))
