@@ -24,6 +24,7 @@ from swarm.model.limits import VOLUME_WRITERS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_per_node
 from swarm.model.placeholders import placeholder_values
+from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_desired_running, is_terminal
@@ -213,7 +214,8 @@ def record_assignment(draft: Draft, task: api.Task, sources: Sequence[str], node
 def _claim_copies(draft: Draft, spec: api.ServiceSpec, node: api.Node) -> None:
     """Record the stack of copied volumes. Other volumes get its label when a task creates them."""
     for mount in spec.task.container.mounts:
-        stack = stack_of(mount.volume_labels)
+        # A copy lacks the label that makes `compose down -v` keep a project's path.
+        stack = "" if PATH_LABEL in mount.volume_labels else stack_of(mount.volume_labels)
         is_own = stack and mount.source.startswith(f"{stack}_")
         record = get_record(draft, mount.source, node.id) if is_own else None
         if record is not None and record.lineage and not record.stack:

@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import transfers
 from swarm.manager.core.volumes.records import get_record
+from swarm.model.project_files import PATH_LABEL
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 from tests.support.data_cluster import DataCluster, db
 from tests.unit.manager.core.orchestrator.test_data_placement import (
@@ -327,3 +328,12 @@ def test_global_writer_counts_only_while_it_has_a_task(cluster) -> None:
     cluster.update_service("agent", with_volume(cluster, replicas=None, placement=on("b")))
     cluster.obey()
     assert not row_of(cluster, copy(cluster, "a:data")).error
+
+
+def test_copy_of_a_projects_path_belongs_to_no_stack(cluster) -> None:
+    copy(cluster, "a:/srv/db", "shop_data")
+    work(cluster)
+    spec = with_volume(cluster, "shop_data")
+    spec.task.container.mounts[0].volume_labels.update({STACK_LABEL: "shop", PATH_LABEL: "./data"})
+    start(cluster, "shop_db", spec)
+    assert not get_record(cluster.store, "shop_data", "a").stack, "`down -v` would delete it"
