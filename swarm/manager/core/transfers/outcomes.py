@@ -198,6 +198,7 @@ def _succeed_record(
     anonymous.copy_owner(draft, new)
     if old is not None:
         new.adopted, new.lineage, new.written_at_ns = old.adopted, old.lineage, old.written_at_ns
+        new.stack = new.stack or old.stack
         new.backup.CopyFrom(old.backup)
         new.writers.extend(copy_with(writer, only_task_id="") for writer in old.writers)
     new.created = True

@@ -113,6 +113,10 @@ def test_copy_belongs_to_the_stack_that_declares_it(cluster, stack: str) -> None
     spec.task.container.mounts[0].volume_labels[STACK_LABEL] = stack
     start(cluster, "shop_db", spec)
     assert get_record(cluster.store, "shop_data", "a").stack == stack
+    remove(cluster, "shop_db")
+    begin(cluster, "move", "shop_data", to_node="b")
+    work(cluster)
+    assert get_record(cluster.store, "shop_data", "b").stack == stack
 
 
 def test_source_that_fits_a_service_and_a_node_is_refused(cluster) -> None:
