@@ -165,7 +165,7 @@ class _Search:
         """Return True if the replica should spread, because another one has the first copy."""
         if not self._wants_own_copy:
             return False
-        is_per_replica = is_folder(source) or "{{" in source
+        is_per_replica = "{{" in source
         return is_per_replica or any(map(self._ties_replicas, self._active_records(source)))
 
     def _prefer_group(self, group: Sequence[str]) -> None:
@@ -278,7 +278,7 @@ class _Search:
         free: list[api.VolumeRecord] = []
         for row in rows:
             writers = {writer.service_name for writer in row.writers if writer.slot}
-            if name in writers and (had_own or limit or len(writers) == 1 or len(rows) > 1):
+            if name in writers and (limit or len(writers) == 1 or len(rows) > 1):
                 if had_own and not row.abandoned:
                     self.affinity.taken_node_ids.add(row.node_id)
             elif not self._is_at_limit(row.node_id):

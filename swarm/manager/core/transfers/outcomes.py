@@ -186,7 +186,6 @@ def record_copy(draft: Draft, transfer: api.Transfer, stopped_ids: list[str], no
 
 def _put_record(draft: Draft, record: api.VolumeRecord) -> None:
     present = draft.get(api.VolumeRecord, record.id)
-    record.meta.CopyFrom(present.meta if present is not None else api.Meta())
     (draft.create if present is None else draft.replace)(record)
 
 
