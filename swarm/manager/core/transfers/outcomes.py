@@ -186,7 +186,6 @@ def record_copy(draft: Draft, transfer: api.Transfer, stopped_ids: list[str], no
 
 def _put_record(draft: Draft, record: api.VolumeRecord) -> None:
     present = draft.get(api.VolumeRecord, record.id)
-    record.meta.CopyFrom(present.meta if present is not None else api.Meta())
     (draft.create if present is None else draft.replace)(record)
 
 
@@ -198,6 +197,7 @@ def _succeed_record(
     anonymous.copy_owner(draft, new)
     if old is not None:
         new.adopted, new.lineage, new.written_at_ns = old.adopted, old.lineage, old.written_at_ns
+        new.stack = new.stack or old.stack
         new.backup.CopyFrom(old.backup)
         new.writers.extend(copy_with(writer, only_task_id="") for writer in old.writers)
     new.created = True

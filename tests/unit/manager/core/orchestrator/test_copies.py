@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import transfers
 from swarm.manager.core.volumes.records import get_record
+from swarm.model.project_files import PATH_LABEL
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 from tests.support.data_cluster import DataCluster, db
 from tests.unit.manager.core.orchestrator.test_data_placement import (
@@ -112,6 +113,10 @@ def test_copy_belongs_to_the_stack_that_declares_it(cluster, stack: str) -> None
     spec.task.container.mounts[0].volume_labels[STACK_LABEL] = stack
     start(cluster, "shop_db", spec)
     assert get_record(cluster.store, "shop_data", "a").stack == stack
+    remove(cluster, "shop_db")
+    begin(cluster, "move", "shop_data", to_node="b")
+    work(cluster)
+    assert get_record(cluster.store, "shop_data", "b").stack == stack
 
 
 def test_source_that_fits_a_service_and_a_node_is_refused(cluster) -> None:
@@ -304,3 +309,35 @@ def test_copy_doesnt_scale_a_writer_that_has_become_global(cluster) -> None:
     cluster.update_service("db", with_volume(cluster, replicas=None))
     work(cluster)
     assert (row_of(cluster, key).writer_ids, len(cluster.running("db"))) == ([], 3)
+
+
+def test_copy_ends_together_with_the_writers_waiting_task(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    key = copy(cluster)
+    work(cluster, until="install")
+    assert cluster.live("db")
+    cluster.slow = True
+    answer(cluster, *list_steps(cluster)["install"])
+    cluster.apply(*cluster.in_flight)
+    assert row_of(cluster, key).ended_at_ns
+    assert not cluster.live("db"), "a busy leader could still place the task on the original"
+
+
+def test_global_writer_counts_only_while_it_has_a_task(cluster) -> None:
+    start(cluster, "db", with_volume(cluster))
+    cluster.create_service("agent", with_volume(cluster, replicas=None))
+    with pytest.raises(InvalidRequest, match="global service agent"):
+        copy(cluster, "a:data")
+    cluster.obey()
+    cluster.update_service("agent", with_volume(cluster, replicas=None, placement=on("b")))
+    cluster.obey()
+    assert not row_of(cluster, copy(cluster, "a:data")).error
+
+
+def test_copy_of_a_projects_path_belongs_to_no_stack(cluster) -> None:
+    copy(cluster, "a:/srv/db", "shop_data")
+    work(cluster)
+    spec = with_volume(cluster, "shop_data")
+    spec.task.container.mounts[0].volume_labels.update({STACK_LABEL: "shop", PATH_LABEL: "./data"})
+    start(cluster, "shop_db", spec)
+    assert not get_record(cluster.store, "shop_data", "a").stack, "`down -v` would delete it"
