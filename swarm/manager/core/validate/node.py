@@ -206,7 +206,7 @@ def _is_irreplaceable(view: View, record: api.VolumeRecord) -> bool:
     rows = siblings or records.records_named(view, record.name)
     written = (row for row in rows if row.writers and row.target == record.target)
     # A record outlives its node, in case the machine joins again.
-    left = (row.id for row in written if view.node(row.node_id) is not None)
+    left = (row.id for row in written if view.node(row.node_id) and not row.abandoned)
     return records.holds_data(record) or list(islice(left, 2)) == [record.id]
 
 

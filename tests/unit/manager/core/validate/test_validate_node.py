@@ -222,3 +222,11 @@ def test_only_last_node_of_a_global_service_holds_its_data(mounts: list[str]) ->
     cluster.request(node.remove(cluster.store, "a", True, "x"))
     with pytest.raises(InvalidRequest, match=r"b has data.*will join again.*the target disk"):
         node.remove(cluster.store, "b", True, "x")
+
+
+def test_abandoned_copy_does_not_replace_a_nodes_data() -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("data:/d", replicas=None))
+    cluster.change_records(lambda row: setattr(row, "abandoned", row.node_id == "a"))
+    with pytest.raises(InvalidRequest, match="b has data"):
+        node.remove(cluster.store, "b", True, "x")
