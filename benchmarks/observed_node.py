@@ -54,5 +54,5 @@ class ObservedNode:
                         core.handle_event(events.RouterChanged(), 0.0)
                     case _:
                         pass
-        if save := self._journal.next_save():
-            self._journal.finish_save(save.ticket)
+        if self._journal.next_save():
+            self._journal.finish_save()
