@@ -133,3 +133,12 @@ def test_orphaned_container_doesnt_stop_the_cleanup(world) -> None:
     world.start()
     world.settle()
     assert not cleanup.held_keys([world.core.tasks["orphan"]])
+
+
+def test_volume_that_a_task_only_reads_is_in_use(world) -> None:
+    mount = {"type": api.MOUNT_TYPE_VOLUME, "source": "site", "target": "/s", "read_only": True}
+    world.assign("reader", api.ServiceSpec(task={"container": {"mounts": [mount]}}))
+    world.settle()
+    machines = world.core.tasks.values()
+    (item,) = disk_items.volume_items([api.Volume(name="site")], {"site": 1}, machines)
+    assert item.in_use

@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.host.routes import summarize_routes
 from swarm.model.limits import ROUTES_MAX
-from swarm.worker.core.network import reservations
+from swarm.worker.core.network import facts, reservations
 from swarm.worker.core.network.machine_routes import FORGET_AFTER_S, MachineRoutes
 from swarm.worker.core.network.reservations import Published, Reservations
 
@@ -40,3 +40,7 @@ def test_private_routes_come_first_if_there_are_too_many():
     lines = [f"8.{number}.0.0/17 dev eth0" for number in range(200)] + ["10.1.2.0/24 dev eth1"]
     routes = summarize_routes(lines)
     assert (routes[0], len(routes)) == ("10.1.2.0/24", ROUTES_MAX)
+
+
+def test_upgraded_agent_finds_the_router_of_0_2_0():
+    assert facts.router_mark("cluster", "node") == "1c90d8b608"

@@ -42,10 +42,12 @@ def fill(cluster, node: str, **amounts) -> None:
     cluster.obey()
 
 
-def publishing(cluster, replicas: int):
+def publishing(cluster, replicas: int, numbers=(80,)):
     spec = cluster.spec(replicas)
-    port = api.PortConfig(target_port=80, published_port=80, publish_mode=api.PUBLISH_MODE_HOST)
-    spec.endpoint.ports.append(port)
+    for number in numbers:
+        spec.endpoint.ports.add(
+            target_port=80, published_port=number, publish_mode=api.PUBLISH_MODE_HOST
+        )
     return spec
 
 
@@ -139,7 +141,7 @@ FILTERS = {
     ),
     "port": (
         lambda c: c.create_service("filler0", publishing(c, 1)) or c.obey(),
-        lambda c: publishing(c, 1),
+        lambda c: publishing(c, 1, (79, 80)),
         "already uses port 80/tcp",
         free_cpu,
     ),

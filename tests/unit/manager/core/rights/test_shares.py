@@ -133,7 +133,10 @@ def test_images_and_unowned_rows_shrink_the_stores_share(cluster, monkeypatch) -
 
 def test_admins_job_claims_no_cpu_and_global_service_one(cluster) -> None:
     cluster.add_node("n2")
-    modes = {"bank_job": "replicated_job {total_completions: 1}", "bank_all": "global_service {}"}
+    modes = {
+        "bank_job": "replicated_job {total_completions: 2 max_concurrent: 2}",
+        "bank_all": "global_service {}",
+    }
     cluster.deploy(ROOT, "bank", *(spec_of(name, ONE_CPU + mode) for name, mode in modes.items()))
     with pytest.raises(Refused, match=r"have 4 reserved CPUs\. Its share is 3\.5, .* leave\."):
         cluster.deploy(cluster.deployer, "shop", spec_of("shop_big", ONE_CPU + up_to(4)))
