@@ -14,7 +14,7 @@ from google.protobuf import text_format
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core import requests, rights
+from swarm.manager.core import audit, requests, rights
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import networks, objects, secrets_configs, service, users, volumes
@@ -110,6 +110,7 @@ class Probes:
             self._try_proxy_label(self._rng.choice(own), label)
         self._try_objects()
         self._try_lists()
+        self._try_audit_log()
         for method, request, is_allowed in (*self._list_calls(), *self._list_service_calls()):
             call = partial(rights.check_call, self._store, self._user, method, request)
             self._expect(request, _find_error(call), is_allowed)
@@ -265,6 +266,12 @@ class Probes:
                 api.WatchResponse(events=[api.WatchEvent(object=watched)]),
             ):
                 self._try_answer(answer, spec.annotations)
+
+    def _try_audit_log(self) -> None:
+        for record in (stored.to_message() for stored in self._store.audit.all_records()):
+            is_own = {owns(self._grants, stack) for stack in record.stacks} == {True}
+            error = "" if audit.may_read(self._user, record) else "the record is hidden"
+            self._expect(record, error, is_own or record.caller.user_id == self._user.id)
 
     def _try_answer(self, answer: Message, subject: api.Annotations) -> None:
         whole, name = answer.SerializeToString(), subject.name.encode()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import releases, stack_rollback
+from swarm.manager.core.validate import releases, stack, stack_rollback
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.releases import MIGRATION, STACK, release_of
 from swarm.simulation.invariants.rollbacks import check_target
@@ -68,6 +68,8 @@ class ReleaseUser(StackUser):
         if rng.random() < 0.3:
             yield from self._roll_back(to=rng.choice((0, rng.randint(1, len(self._releases)))))
             yield rng.expovariate(0.7)
+        elif rng.random() < 0.3:
+            yield from self._remove_stack()
 
     def _await_result(self) -> control.Steps:
         """Watch `stack history` until the newest release has succeeded or failed."""
@@ -114,6 +116,15 @@ class ReleaseUser(StackUser):
 
     def _deploy_release(self, services: list[api.ServiceSpec]) -> control.Steps:
         return self._deploy(services, release_of(services[0]))
+
+    def _remove_stack(self) -> control.Steps:
+        def build(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
+            return stack.remove(view, STACK, STACK)[0]
+
+        def exists(view: View) -> bool:
+            return view.service_by_name(_WEB) is not None
+
+        return self._write(must_succeed(build, exists), "removes")
 
     def _roll_back(self, to: int = 0) -> control.Steps:
         request = api.RollbackStackRequest(name=STACK, to=to)

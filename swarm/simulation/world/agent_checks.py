@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from swarm import api
 from swarm.manager.core.store import RowKey
@@ -35,8 +35,11 @@ def list_host_access(container: api.ContainerSpec) -> set[str]:
     return {kind for kind, is_used in is_used_by_kind.items() if is_used}
 
 
-def check_given(name: str, core: AgentCore) -> None:
-    """Check that the agent has the secrets and configs of each task it is about to prepare."""
+def check_given(name: str, core: AgentCore, is_removed: Callable[[str], bool]) -> None:
+    """Check that the agent has the secrets and configs of each task it is about to prepare.
+
+    `is_removed` takes a service's id. `stack rm` deletes secrets before their tasks are stopped.
+    """
     for life in core.tasks.values():
         if life.phase not in _TO_PREPARE or not life.served or life.withdrawn:
             continue
@@ -47,7 +50,7 @@ def check_given(name: str, core: AgentCore) -> None:
             api.TABLE_CONFIG: core.dependencies.configs,
         }
         for table, key in list_files(life.spec.task.container):
-            if key not in held[table]:
+            if key not in held[table] and not is_removed(life.task.service_id):
                 raise Violation(
                     "a task has its secrets and configs before it is prepared",
                     f"{name} lacks {key} for task {short_id(life.id)}",

@@ -279,7 +279,7 @@ class AgentHost(Restartable):
         except Exception as error:
             raise Violation("core does not fail", f"agent {self.name}: {error!r}") from error
         check_held(self.name, core)
-        check_given(self.name, core)
+        check_given(self.name, core, self.cluster.is_service_removed)
         self._note_leaving_tasks(core)
         for effect in requested:
             self.cluster.note(self.name, "  agent <", effect)

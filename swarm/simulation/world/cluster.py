@@ -183,6 +183,12 @@ class Cluster:
             if machine.manager is not None and machine.manager.running
         ]
 
+    def is_service_removed(self, service_id: str) -> bool:
+        """Return True unless the running manager with the newest state has the service."""
+        stores = (host.store for host in self.managers())
+        newest = max(stores, key=lambda store: store.store_version, default=None)
+        return newest is None or newest.service(service_id) is None
+
     def pick_machine(self, rng: random.Random) -> Machine:
         return rng.choice(list(self.machines.values()))
 
