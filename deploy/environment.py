@@ -35,7 +35,8 @@ ROOT = Path(__file__).resolve().parent.parent
 # Each file includes all packages of the files before it.
 BASE, TEST, DEV = REQUIREMENTS = [ROOT / f"requirements{end}.txt" for end in ("", "-test", "-dev")]
 BUILD_TOOLS = ROOT / "tools" / "wheel" / "requirements.txt"
-LOCKED = ("--require-hashes", "--only-binary=:all:", "-r")
+# The files list every package. Old pips take a dependency with an extra for an unpinned one.
+LOCKED = ("--require-hashes", "--no-deps", "--only-binary=:all:", "-r")
 PIP = ("-m", "pip", "--disable-pip-version-check", "--no-input", "--quiet")
 
 
