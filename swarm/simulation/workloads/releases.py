@@ -53,7 +53,9 @@ class ReleaseUser(StackUser):
         self._rng.choice(services).task.container.image = BROKEN_IMAGE
         yield from self._deploy_release(services)
         yield from self._await_result()
-        yield from self._roll_back()
+        if isinstance((yield from self._roll_back()), control.Refused):
+            # The stack has lost its good releases to `stack rm`.
+            yield from self._deploy_release(self._draw_release(failure_rate=0.0))
         yield from self._await_result()
 
     def _act_randomly(self) -> control.Steps:
