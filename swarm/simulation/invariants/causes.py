@@ -80,12 +80,12 @@ class CauseInvariants:
         """Return True if neither the task's node nor its data gives a reason to stop it."""
         mirror, spec = self._mirror, self._mirror.spec_of(task)
         nodes = mirror.nodes.get(task.node_id)
-        if not nodes or (data_of(task) and mirror.task_by_id[task.id].evicted):
+        is_evicted = bool(mirror.task_by_id[task.id].evicted)
+        if not nodes or (data_of(task) and is_evicted):
             return False
         tasks = (t for t in mirror.task_by_id.values() if t.node_id == task.node_id)
         specs = (mirror.spec_of(other) for other in tasks if not is_terminal(other))
         reserved = terms.add_resources(*(one.task.resources.reservations for one in specs))
-        is_evicted = bool(mirror.task_by_id[task.id].evicted)
         return all(
             terms.keeps_tasks(node, spec)
             and not terms.is_down(node)

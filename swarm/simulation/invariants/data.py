@@ -134,7 +134,7 @@ def _check_writers(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
 
 
 def _check_visible(view: View, row: api.ServiceRevision) -> None:
-    """Check that no running replica trades its data for a volume that exists nowhere."""
+    """Check that the new spec doesn't replace a running replica's data with an empty volume."""
     old = view.current_spec(row.service_id)
     for task in view.tasks_of_service(row.service_id):
         after = {m.target: _name_volume(m, task) for m in row.spec.task.container.mounts}

@@ -79,7 +79,7 @@ def monitor_ns(config: api.UpdateConfig) -> int:
 
 
 def is_excused(task: api.Task) -> bool:
-    """Return True if the task has ended through its machine's fault."""
+    """Return True if the task ended because of a problem with its machine."""
     if task.status.state == api.TASK_STATE_SHUTDOWN:
         return is_desired_running(task)
     return has_failed(task) and task.status.node_at_fault and task.failures < _EXCUSES_MAX

@@ -191,7 +191,7 @@ def has_one_series(cluster: CheckedCluster, name: str) -> bool:
 
 
 def is_undisturbed(view: View, prefix: str) -> bool:
-    """Return True if nothing excuses a refused transfer of the volumes with this prefix."""
+    """Return True if there is no reason to refuse a transfer of the volumes with this prefix."""
     rows = [
         row
         for row in view.rows(api.VolumeRecord)
