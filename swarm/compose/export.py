@@ -18,6 +18,7 @@ from swarm.model.defaults import FILE_MODE, with_defaults
 from swarm.model.docker import enum_names
 from swarm.model.modes import mode_name, replicas_in
 from swarm.model.networks import PREDEFINED, format_host_port
+from swarm.model.ports import address_of
 from swarm.model.security_options import format_security_options
 from swarm.model.stacks import (
     CONTAINER_NAME_LABEL,
@@ -219,12 +220,11 @@ def _write_port(port: api.PortConfig) -> str | _Section:
             name=port.name,
             target=port.target_port,
             published=port.published_port,
-            host_ip=port.host_ip,
+            host_ip=address_of(port),
             protocol=protocol,
             mode=enum_names.PUBLISH_MODE.name_of(port.publish_mode),
         )
-    number = port.published_port
-    source = format_host_port(port.host_ip, number) if port.host_ip else number
+    source = format_host_port(address_of(port), port.published_port)
     return f"{source}:{port.target_port}/{protocol}".removesuffix("/tcp")
 
 

@@ -7,15 +7,15 @@ from swarm.compose.fields import Fields
 from swarm.compose.project import Note
 from swarm.model.docker import enum_names
 from swarm.model.limits import PORT_MAX
-from swarm.model.networks import parse_host_ip
-from swarm.model.ports import parse_port_range
+from swarm.model.messages import copy_with
+from swarm.model.ports import parse_port_range, set_address
 
 
 def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:
     """Add the service's published ports to the spec, or raise ComposeError."""
     # Ignore `expose`, because services on the same network can already reach every port.
     fields.pop_node("expose")
-    seen: set[bytes] = set()
+    added_by_key: dict[bytes, api.PortConfig] = {}
     for port in fields.section_list("ports"):
         config = _parse_port(port)
         if config.protocol == api.PROTOCOL_SCTP:
@@ -26,10 +26,13 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             continue
         for published in _published_ports(port):
             config.published_port = published
-            # Skip duplicates. Compose files often list a port twice, for "0.0.0.0" and for "::".
-            if (key := config.SerializeToString()) not in seen or not published:
-                seen.add(key)
+            # Merge duplicates. Compose files often list a port twice, for "0.0.0.0" and for "::".
+            key = copy_with(config, ipv4_only=False).SerializeToString()
+            if published and key in added_by_key:
+                added_by_key[key].ipv4_only &= config.ipv4_only
+            else:
                 spec.endpoint.ports.append(config)
+                added_by_key[key] = spec.endpoint.ports[-1]
 
 
 def _parse_port(port: Fields) -> api.PortConfig:
@@ -40,7 +43,7 @@ def _parse_port(port: Fields) -> api.PortConfig:
     config.protocol = port.enum_value("protocol", enum_names.PROTOCOL)
     config.publish_mode = port.enum_value("mode", enum_names.PUBLISH_MODE)
     try:
-        config.host_ip = parse_host_ip(port.text("host_ip"))
+        set_address(config, port.text("host_ip"))
     except ValueError:
         raise port.error("host_ip", "must be an IP address of a node") from None
     return config

@@ -8,8 +8,9 @@ from collections.abc import Iterable, Mapping
 from swarm import api
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import PORT_MAX
-from swarm.model.networks import format_host_port
+from swarm.model.networks import format_host_port, parse_host_ip
 
+EVERY_IPV4_ADDRESS = "0.0.0.0"  # noqa: S104 - it only names the address
 _RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
@@ -20,6 +21,16 @@ def parse_port_range(text: str) -> range:
     return range(first, last + 1) if last <= PORT_MAX else range(0)
 
 
+def set_address(port: api.PortConfig, text: str) -> None:
+    """Publish the port on the address that a user has written. Raise ValueError if it's invalid."""
+    port.host_ip, port.ipv4_only = parse_host_ip(text), text == EVERY_IPV4_ADDRESS
+
+
+def address_of(port: api.PortConfig) -> str:
+    """Return the port's address as a user writes it, or "" for every address."""
+    return port.host_ip or (EVERY_IPV4_ADDRESS if port.ipv4_only else "")
+
+
 def format_port_range(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}-{last}"
 
@@ -28,7 +39,7 @@ def format_ports(ports: Iterable[api.PortConfig], every_address: str = "*") -> l
     """Format ports for a table, such as ["*:8081-8083->81-83/tcp", "*:53->53/udp"]."""
     texts: list[str] = []
     for port, published, target in group_ports(ports):
-        source = format_host_port(port.host_ip or every_address, published)
+        source = format_host_port(address_of(port) or every_address, published)
         texts.append(f"{source}->{target}/{PROTOCOL.name_of(port.protocol)}")
     return texts
 
@@ -57,7 +68,7 @@ def _list_runs(ports: Iterable[api.PortConfig]) -> list[list[api.PortConfig]]:
 
 
 def _kind_of(port: api.PortConfig) -> tuple[int, str, int]:
-    return port.protocol, port.host_ip, port.publish_mode
+    return port.protocol, address_of(port), port.publish_mode
 
 
 def _extends_run(run: list[api.PortConfig], port: api.PortConfig) -> bool:

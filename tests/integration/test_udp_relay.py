@@ -74,6 +74,16 @@ async def test_tcp_port_accepts_ipv6_clients(node: Node) -> None:
 
 
 @needs("ipv6")
+async def test_port_on_0000_refuses_ipv6_clients(node: Node) -> None:
+    with socket.create_server((LOOPBACK, 0)) as server:
+        endpoint, port = Endpoint(*server.getsockname()), free_port()
+        await node.ports.open_task("a", [TaskPort(Port(80), endpoint, port, host_ip="0.0.0.0")])
+        socket.create_connection((LOOPBACK, port), WAIT_S).close()
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("::1", port), WAIT_S)
+
+
+@needs("ipv6")
 async def test_program_on_ipv6_only_keeps_its_port(node: Node) -> None:
     with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as program:
         program.bind(("::1", 0))

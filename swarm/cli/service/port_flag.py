@@ -12,8 +12,7 @@ from swarm.cli.service.values import comma_separated
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.docker.json_values import ApiError
 from swarm.model.messages import copy_with
-from swarm.model.networks import parse_host_ip
-from swarm.model.ports import format_port_range, parse_port_range
+from swarm.model.ports import format_port_range, parse_port_range, set_address
 
 _LONG_SYNTAX = r"\w+=\w+(,\w+=\w+)*"
 
@@ -43,7 +42,7 @@ def _parse_long(text: str) -> list[api.PortConfig]:
             case "published":
                 published = _parse_long_range("published", value)
             case "host_ip":
-                port.host_ip = parse_host_ip(value)
+                set_address(port, value)
             case _:
                 raise ValueError(f"invalid field key: {key}")
     if not any(targets):
@@ -81,12 +80,13 @@ def _parse_short(text: str) -> list[api.PortConfig]:
     protocol = _parse_protocol(
         protocol_word.lower() if slash else "tcp", f"invalid proto: {protocol_word}"
     )
-    host_ip = parse_host_ip(host_ip)
+    port = api.PortConfig(protocol=protocol)
+    set_address(port, host_ip)
     if not target_text:
         raise ValueError(f"no port specified: {text}<empty>")
     targets = _parse_range("containerPort", target_text)
     published = _parse_range("hostPort", published_text) if published_text else range(0)
-    return _expand_ranges(api.PortConfig(protocol=protocol, host_ip=host_ip), targets, published)
+    return _expand_ranges(port, targets, published)
 
 
 def _expand_ranges(port: api.PortConfig, targets: range, published: range) -> list[api.PortConfig]:

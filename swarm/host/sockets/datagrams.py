@@ -39,12 +39,12 @@ class Target(Hashable, Protocol):
     def port(self) -> int: ...
 
 
-def bind_datagrams(host: str, port: int) -> socket.socket:
+def bind_datagrams(host: str, port: int, *, dual_stack: bool = True) -> socket.socket:
     """Return a bound, non-blocking UDP socket. Raise OSError if the port is in use.
 
-    A wildcard address means all IPv4 and IPv6 addresses.
+    With `dual_stack`, a wildcard address means all IPv4 and IPv6 addresses.
     """
-    family, host = choose_family(host, dual_stack=True)
+    family, host = choose_family(host, dual_stack=dual_stack)
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)

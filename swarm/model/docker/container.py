@@ -13,12 +13,12 @@ from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 from swarm.model.docker.network import BRIDGE, endpoints_to_json
 from swarm.model.docker.original_settings import original_image, restore_original_settings
 from swarm.model.networks import predefined_network_of
+from swarm.model.ports import EVERY_IPV4_ADDRESS, address_of
 from swarm.model.reasons import cause_of
 from swarm.model.security_options import format_security_options
 from swarm.model.units import NS_PER_SECOND
 
 _NEVER = "0001-01-01T00:00:00Z"
-_EVERY_ADDRESS = "0.0.0.0"  # noqa: S104 - it is only shown
 
 # Docker names some settings differently for services and for containers. These tables map the
 # service's names to the container's.
@@ -94,7 +94,7 @@ def container_summary(container: Container, image_id: str, now_ns: int) -> Json:
         "Created": container.service.meta.created_at_ns // NS_PER_SECOND,
         "Ports": [
             {
-                "IP": port.host_ip or _EVERY_ADDRESS,
+                "IP": port.host_ip or EVERY_IPV4_ADDRESS,
                 "PrivatePort": port.target_port,
                 "PublicPort": port.published_port,
                 "Type": PROTOCOL.name_of(port.protocol),
@@ -111,13 +111,15 @@ def container_summary(container: Container, image_id: str, now_ns: int) -> Json:
     }
 
 
-def port_bindings(ports: Iterable[api.PortConfig]) -> dict[str, list[dict[str, str]]]:
+def port_bindings(
+    ports: Iterable[api.PortConfig], every_address: str = EVERY_IPV4_ADDRESS
+) -> dict[str, list[dict[str, str]]]:
     """Map each container port, such as "80/tcp", to its published host addresses."""
     found: dict[str, list[dict[str, str]]] = {}
     for port in ports:
         target = f"{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
         number = str(port.published_port or "")
-        address = {"HostIp": port.host_ip or _EVERY_ADDRESS, "HostPort": number}
+        address = {"HostIp": address_of(port) or every_address, "HostPort": number}
         found.setdefault(target, []).append(address)
     return found
 
@@ -176,7 +178,7 @@ def _host_config_to_json(service: api.ServiceSpec) -> Json:
     entries = map(str.split, spec.hosts)
     return {"ReadonlyRootfs": False} | rename_keys(to_json(spec), HOST_CONFIG_KEYS) | {
         "NetworkMode": _network_mode(task),
-        "PortBindings": port_bindings(service.endpoint.ports),
+        "PortBindings": port_bindings(service.endpoint.ports, ""),
         "RestartPolicy": _restart_to_json(task.restart),
         "AutoRemove": service.HasField("remove_after_ns"),
         "LogConfig": {

@@ -112,16 +112,17 @@ def _without_newer_options(mount: api.Mount) -> api.Mount:
 def _preserve_port_addresses(
     ports: Sequence[api.PortConfig], before: Sequence[api.PortConfig]
 ) -> None:
-    """Restore each port's `host_ip`, which Docker's clients drop.
+    """Restore each port's address, which Docker's clients drop.
 
     Otherwise an update would publish the port on all of the node's addresses.
     """
-    unmatched: dict[tuple[int, int, int], list[str]] = {}
+    unmatched: dict[tuple[int, int, int], list[api.PortConfig]] = {}
     for port in before:
-        unmatched.setdefault(_identify_port(port), []).append(port.host_ip)
+        unmatched.setdefault(_identify_port(port), []).append(port)
     for port in ports:
-        if not port.host_ip and (addresses := unmatched.get(_identify_port(port))):
-            port.host_ip = addresses.pop(0)
+        if not port.host_ip and (same := unmatched.get(_identify_port(port))):
+            old = same.pop(0)
+            port.host_ip, port.ipv4_only = old.host_ip, old.ipv4_only
 
 
 def _identify_port(port: api.PortConfig) -> tuple[int, int, int]:

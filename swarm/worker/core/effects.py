@@ -153,7 +153,7 @@ class TaskPort:
     preferred: int = 0
     # True if `endpoint` is reachable only from the router's network namespace.
     in_router: bool = False
-    # If set, the node listens only on this address.
+    # If set, the node listens only on this address. 0.0.0.0 leaves out IPv6.
     host_ip: str = ""
 
 

@@ -25,6 +25,7 @@ from swarm.model.networks import (
     predefined_network_of,
 )
 from swarm.model.placeholders import Values, expand_container, placeholder_values
+from swarm.model.ports import address_of
 from swarm.model.reference import is_demo
 from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.model.tasks import container_name_of
@@ -80,7 +81,7 @@ def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None, str]]
     for config in spec.endpoint.ports:
         port = _target_of(config)
         if config.publish_mode == api.PUBLISH_MODE_HOST:
-            ports[port, config.published_port, config.host_ip] = None
+            ports[port, config.published_port, address_of(config)] = None
         else:
             ports[port, None, "" if port in public else LOCALHOST] = None
     return list(ports)

@@ -22,6 +22,7 @@ from swarm.host.sockets.datagrams import bind_datagrams
 from swarm.host.sockets.listener import bind
 from swarm.model.limits import HANG_TIMEOUT_S, PORT_FAULTS_MAX
 from swarm.model.networks import LOCALHOST
+from swarm.model.ports import EVERY_IPV4_ADDRESS
 from swarm.worker.core.effects import ClosePorts, TaskPort
 from swarm.worker.core.network.reservations import Published, Reservations
 from swarm.worker.core.network.routes import RouteChanges, RouteRows
@@ -231,10 +232,10 @@ class NodePorts:
 
     def _bind_port(self, published: Published) -> socket.socket:
         host = published.host or self._listen_host
-        if published.is_udp:
-            sock = bind_datagrams(host, published.port)
-        else:
-            sock = bind(host, published.port, dual_stack=True)
+        if published.ipv4_only and host == "::":
+            host = EVERY_IPV4_ADDRESS
+        bind_socket = bind_datagrams if published.is_udp else bind
+        sock = bind_socket(host, published.port, dual_stack=not published.ipv4_only)
         # The kernel hands out the lowest free descriptor, so its number counts the open files.
         files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if sock.fileno() >= files_max * OPEN_FILES_SHARE:
@@ -270,7 +271,7 @@ class NodePorts:
         """Return sockets for a task's host-mode ports on localhost, skipping those in use."""
         extra: _Bound = []
         for port, sock in bound if self._adds_localhost else ():
-            if port.host_port is not None and not port.host_ip:
+            if port.host_port is not None and not _name_host_port(port).host:
                 wanted = Published(protocol_number(port.port), sock.getsockname()[1], LOCALHOST)
                 with suppress(OSError):
                     extra.append((port, self._bind_port(wanted)))
@@ -477,7 +478,9 @@ def _list_ports(service: api.IngressService | None) -> list[Published]:
 
 def _name_host_port(port: TaskPort) -> Published:
     """Return the port on the machine for a task's port. Its number is 0 if any will do."""
-    return Published(protocol_number(port.port), port.host_port or 0, port.host_ip)
+    ipv4_only = port.host_ip == EVERY_IPV4_ADDRESS
+    host = "" if ipv4_only else port.host_ip
+    return Published(protocol_number(port.port), port.host_port or 0, host, ipv4_only)
 
 
 async def _find_holder(published: Published) -> str:

@@ -31,7 +31,7 @@ from swarm.cli.service.values import (
 from swarm.client import SwarmError
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.service import ports_to_json, service_spec_to_json
-from swarm.model.ports import format_ports
+from swarm.model.ports import address_of, format_ports
 from swarm.model.traefik.short_form import read_domains
 from tests.support.paths import ROOT
 
@@ -84,12 +84,13 @@ def test_publish(text: str, expected: list[tuple[int, int]]) -> None:
     [
         ("127.0.0.1:80:80", "127.0.0.1"),
         ("[0::1]::80/udp", "::1"),
-        ("0.0.0.0:80:80", ""),
+        ("0.0.0.0:80:80", "0.0.0.0"),
+        ("[::]:80:80", ""),
         ("host_ip=10.0.0.5,target=80,mode=host", "10.0.0.5"),
     ],
 )
 def test_publish_keeps_the_address(text: str, host_ip: str) -> None:
-    assert [port.host_ip for port in parse_publish(text)] == [host_ip]
+    assert [address_of(port) for port in parse_publish(text)] == [host_ip]
 
 
 def test_publish_in_the_long_form() -> None:

@@ -364,6 +364,12 @@ def test_unused_keys_are_reported_with_their_line(files):
     assert list(stack.services[0].task.networks[0].aliases) == ["web", "cc", "www"]
 
 
+def test_port_on_0000_has_ipv6_only_if_listed_again(files):
+    ports = '["0.0.0.0:81:81", "0.0.0.0:82:82", "[::]:82:82", "83:83"]'
+    (web,) = files.stack(f"services: {{web: {{image: x, ports: {ports}}}}}").services
+    assert [port.ipv4_only for port in web.endpoint.ports] == [True, False, False]
+
+
 def test_the_size_of_the_shared_memory(files):
     text = """\
         services:

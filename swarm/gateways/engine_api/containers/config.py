@@ -27,11 +27,10 @@ from swarm.model.networks import (
     HOST,
     NONE,
     overlay_networks_of,
-    parse_host_ip,
     predefined_network_of,
 )
 from swarm.model.placeholders import escape_container
-from swarm.model.ports import parse_port_range
+from swarm.model.ports import parse_port_range, set_address
 from swarm.model.security_options import parse_security_options
 from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.units import NS_PER_SECOND, quota_to_nano_cpus
@@ -365,13 +364,14 @@ def _parse_ports(body: Json, host: Json, image: Json) -> Iterator[api.PortConfig
         target, _, protocol = port.partition("/")
         for address in addresses:
             for published in _parse_host_ports(values.get_text(address, "HostPort") or "0"):
-                yield api.PortConfig(
+                config = api.PortConfig(
                     target_port=_parse_port(target),
                     protocol=PROTOCOL.value_of(protocol or "tcp"),
                     published_port=published,
-                    host_ip=parse_host_ip(values.get_text(address, "HostIp")),
                     publish_mode=api.PUBLISH_MODE_INGRESS,
                 )
+                set_address(config, values.get_text(address, "HostIp"))
+                yield config
 
 
 def _parse_host_ports(text: str) -> range:

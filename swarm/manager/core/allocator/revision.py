@@ -15,6 +15,7 @@ from swarm.model.containers import is_container, is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_scaled_to_zero, replicas_of
 from swarm.model.networks import ingress_ports, predefined_network_of
+from swarm.model.ports import address_of
 from swarm.model.schedules import is_run_active, is_scheduled
 from swarm.model.settings import (
     CANARY,
@@ -297,7 +298,7 @@ def _task_ports(spec: api.ServiceSpec) -> list[tuple[int, int, int, int, str]]:
             port.target_port,
             port.publish_mode,
             0 if port.publish_mode == api.PUBLISH_MODE_INGRESS else port.published_port,
-            port.host_ip,
+            address_of(port),
         )
         for port in spec.endpoint.ports
     )

@@ -297,7 +297,7 @@ FIELDS: Mapping[type[Message], _Fields] = {
     api.ConfigReference: _Fields("config_name file", "config_id", _check_config),
     api.ServiceDependency: _Fields("condition", "service_name", _check_dependency),
     api.PortConfig: _Fields(
-        "name protocol target_port publish_mode host_ip", "published_port", _check_port
+        "name protocol target_port publish_mode host_ip ipv4_only", "published_port", _check_port
     ),
     api.FileTarget: _Fields("name uid gid mode"),
     api.HealthCheck: _Fields(

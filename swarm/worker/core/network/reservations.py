@@ -30,10 +30,11 @@ class Published(NamedTuple):
     protocol: api.Protocol.ValueType
     port: int
     host: str = ""
+    ipv4_only: bool = False
 
     @classmethod
     def of(cls, port: api.PortConfig) -> Published:
-        return cls(port.protocol, port.published_port, port.host_ip)
+        return cls(port.protocol, port.published_port, port.host_ip, port.ipv4_only)
 
     @property
     def is_udp(self) -> bool:

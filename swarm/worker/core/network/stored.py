@@ -150,7 +150,10 @@ class StoredNetwork:
         """Save which published ports are kept for the machine's own programs."""
         rows = {
             str(port): api.PortConfig(
-                protocol=port.protocol, published_port=port.port, host_ip=port.host
+                protocol=port.protocol,
+                published_port=port.port,
+                host_ip=port.host,
+                ipv4_only=port.ipv4_only,
             )
             for port in sorted(ports)
         }
