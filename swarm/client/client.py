@@ -245,6 +245,10 @@ class Networks(Collection[api.Network]):
         """Create an overlay network and return it with its allocated subnet."""
         return self._call("CreateNetwork", spec=spec).network
 
+    def remove(self, reference: str, *, prune: bool = False) -> None:
+        """Remove a network. With `prune`, raise InUseError if a stack's rollback could need it."""
+        self._call("RemoveNetwork", reference=reference, prune=prune)
+
     def diagnose(self, service: str = "") -> Sequence[api.NetworkFault]:
         """Check connectivity between nodes and return the faults, optionally for one service."""
         return self._call("DiagnoseNetworks", service=service).faults

@@ -35,7 +35,13 @@ from swarm.client.errors import (
 )
 from swarm.client.tokens import find_token_problem, is_from_former_root
 from swarm.model.acting import Visitor
-from swarm.model.rejections import IMAGE_CONFLICT, NOT_A_MANAGER, ON_A_WORKER, VOLUME_IN_USE
+from swarm.model.rejections import (
+    IMAGE_CONFLICT,
+    NEEDED_BY_RELEASE,
+    NOT_A_MANAGER,
+    ON_A_WORKER,
+    VOLUME_IN_USE,
+)
 
 if TYPE_CHECKING:
     import grpc
@@ -62,7 +68,7 @@ _ROUND_PAUSE_S = 0.1
 _UNREACHABLE_ROUNDS = 3
 """How many times to try each address before giving up, if no manager has ever responded."""
 _CHANGE_ATTEMPTS = 10
-_IN_USE = ("is in use by the following", VOLUME_IN_USE, IMAGE_CONFLICT)
+_IN_USE = ("is in use by the following", VOLUME_IN_USE, IMAGE_CONFLICT, NEEDED_BY_RELEASE)
 _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
 _RETRIED = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})

@@ -29,6 +29,8 @@ class Chosen:
     partly: bool
     # The file's other services, including those of inactive profiles.
     unselected: tuple[str, ...]
+    # The same, without those of inactive profiles.
+    skipped: tuple[str, ...]
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
         """If services were selected by name, drop the resources that they don't use."""
@@ -61,7 +63,8 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     meant = _with_dependencies(selection.services or enabled, enabled)
     kept, notes = _without_providers({name: enabled[name] for name in enabled if name in meant})
     unselected = tuple(name for name in every if name not in meant)
-    return Chosen(kept, notes, bool(selection.services), unselected)
+    skipped = tuple(name for name in enabled if name not in meant)
+    return Chosen(kept, notes, bool(selection.services), unselected, skipped)
 
 
 def inactive_services(every: dict[str, Mapping], profiles: set[str]) -> list[str]:

@@ -28,6 +28,7 @@ KEPT_VOLUMES = Feature(3, "Keeping a removed service's anonymous volumes")
 STACK_BACKUPS = Feature(3, "Backing up or restoring a whole stack")
 DEFAULT_TARGET = Feature(3, "A default backup target")
 DOMAIN_OWNERS = Feature(3, "Limiting a user to domains")
+RELEASE_LOGINS = Feature(3, "Keeping registry logins for a rollback")
 # These depend only on the two ends of a call.
 DRILL_RESTORES = Feature(3, 'The result "needs a restore"')
 QUERIED_BUILD_CONTEXTS = Feature(3, "Sending only the files that a build reads")

@@ -6,6 +6,7 @@ swarmd sends them, and the client turns them into errors. Docker's tools look fo
 from collections.abc import Iterable
 
 IMAGE_CONFLICT = "conflict: unable to"
+NEEDED_BY_RELEASE = "is in use by a stack's earlier release"
 VOLUME_IN_USE = "volume is in use"
 NOT_A_MANAGER = "This node is not a swarm manager"
 ON_A_WORKER = (

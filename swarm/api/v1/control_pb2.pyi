@@ -2280,17 +2280,21 @@ class RemoveNetworkRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REFERENCE_FIELD_NUMBER: _builtins.int
+    PRUNE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     reference: _builtins.str
+    prune: _builtins.bool
+    """Refuse if a stack's rollback could need the network."""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         reference: _builtins.str = ...,
+        prune: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["prune", b"prune", "reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2435,6 +2439,7 @@ class DeployStackRequest(_message.Message):
     REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
     UNSELECTED_SERVICES_FIELD_NUMBER: _builtins.int
+    SKIPPED_SERVICES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     prune: _builtins.bool
@@ -2461,6 +2466,10 @@ class DeployStackRequest(_message.Message):
     def unselected_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The short names of the file's services that the user hasn't selected. `prune` spares them."""
 
+    @_builtins.property
+    def skipped_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of `unselected_services` that a deployment of the whole file would create."""
+
     def __init__(
         self,
         *,
@@ -2475,10 +2484,11 @@ class DeployStackRequest(_message.Message):
         registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         networks: _abc.Iterable[_network_pb2.NetworkSpec] | None = ...,
         unselected_services: _abc.Iterable[_builtins.str] | None = ...,
+        skipped_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "configs", b"configs", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "unselected_services", b"unselected_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "configs", b"configs", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "skipped_services", b"skipped_services", "unselected_services", b"unselected_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015

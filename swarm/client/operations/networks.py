@@ -58,9 +58,9 @@ def prune_networks(client: Client, filters: Filters = NO_FILTERS) -> list[str]:
         annotations = unused.spec.annotations
         is_chosen = should_prune(Prunable(unused.meta.created_at_ns, annotations.labels))
         if is_chosen and may_prune(deployer, annotations):
-            # A network that looks unused may still be in use by a service that is mid-update.
+            # A network that looks unused may still be needed by an update or a rollback.
             with suppress(InUseError, NotFoundError):
-                client.networks.remove(unused.id)
+                client.networks.remove(unused.id, prune=True)
                 names.append(annotations.name)
     return names
 

@@ -195,6 +195,7 @@ def deploy_request(
         secrets=stack.secrets,
         configs=stack.configs,
         unselected_services=stack.unselected,
+        skipped_services=stack.skipped,
         prune=prune,
         plan=plan,
         check_index=check_index,

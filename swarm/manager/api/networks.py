@@ -49,7 +49,9 @@ class NetworkMethods(ControlRequests):
             return api.RemoveNetworkResponse(network_id=request.reference)
         key = networks.find_network(self.store, request.reference).id
         await self.commit(
-            caller, request.request_id, lambda: networks.remove(self.store, key, caller.who)
+            caller,
+            request.request_id,
+            lambda: networks.remove(self.store, key, caller.who, prune=request.prune),
         )
         return api.RemoveNetworkResponse(network_id=key)
 

@@ -109,6 +109,13 @@ def test_services_of_inactive_profiles_are_no_orphans(deployed, swarmctl):
     assert (deployed[-1].prune, deployed[-1].unselected_services) == (True, ["debug"])
 
 
+@pytest.mark.parametrize(("words", "skipped"), [("db", "web"), ("--no-deps web", "db")])
+def test_up_names_the_active_services_that_it_skips(deployed, swarmctl, words, skipped):
+    Path("compose.yaml").write_text(SHOP + "  debug: {image: debug, profiles: [tools]}\n")
+    assert swarmctl("compose", "up", "-d", *words.split()).code == 0
+    assert deployed[-1].skipped_services == [skipped]
+
+
 def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):
     swarmctl("compose", "up", "-d", "db")
     assert swarmctl("compose", "create").code == 0

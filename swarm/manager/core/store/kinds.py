@@ -381,7 +381,12 @@ KINDS: Sequence[Kind[Any]] = (
             by_disputing_node,
         ],
     ),
-    Kind(api.Release, api.TABLE_RELEASE, indexes=[by_stack, by_revision]),
+    Kind(
+        api.Release,
+        api.TABLE_RELEASE,
+        indexes=[by_stack, by_revision],
+        hidden_field="registry_auths",
+    ),
     Kind(api.Channel, api.TABLE_CHANNEL, names=lambda channel: [channel.name], hidden_field="url"),
     Kind(
         api.BackupTarget,

@@ -1,8 +1,9 @@
-"""Warn about DNS names that several stacks use on one network (decision 50)."""
+"""Find DNS names that several stacks use on one network (decision 50)."""
 
 from collections.abc import Iterator, Sequence
 
 from swarm import api
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_dns_name
 from swarm.model.networks import dns_names_of, overlay_networks_of
@@ -29,6 +30,17 @@ def warn_of_ambiguous_names(view: View, specs: Sequence[api.ServiceSpec]) -> Ite
                     yield f"{problem} {_describe_effect(name, owner, network.network_id, members)}"
 
 
+def check_skipped_services(after: View, request: api.DeployStackRequest) -> None:
+    """Raise InvalidRequest if a part of a project would reach another stack instead of the rest.
+
+    The service of an inactive profile gets only a warning, because a shared one may replace it.
+    """
+    rows = (after.service_by_name(spec.annotations.name) for spec in request.services)
+    specs = [after.current_spec(row.id) for row in rows if row is not None]
+    for text in warn_of_unselected_services(after, request.name, specs, request.skipped_services):
+        raise FailedPrecondition(text)
+
+
 def warn_of_unselected_services(
     view: View, stack: str, specs: Sequence[api.ServiceSpec], names: Sequence[str]
 ) -> Iterator[str]:
@@ -44,7 +56,7 @@ def warn_of_unselected_services(
             if other := _find_foreign_service(view, stack, network.network_id, name.lower()):
                 yield (
                     f"Your service {name} doesn't exist yet, so its name leads to service {other} "
-                    f"on network {network.network_name}. Run `swarmctl compose up -d {name}`."
+                    f"on network {network.network_name}. Add {name} to `swarmctl compose up`."
                 )
 
 

@@ -27,6 +27,7 @@ from swarm.model.limits import (
     PORT_MAX,
 )
 from swarm.model.messages import copy_with
+from swarm.model.rejections import NEEDED_BY_RELEASE
 from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
 _DATA_PATH_PORT_MIN = 1024
@@ -57,12 +58,14 @@ def create(
     return transaction
 
 
-def remove(view: View, network_id: str, who: str) -> api.Transaction:
+def remove(view: View, network_id: str, who: str, *, prune: bool = False) -> api.Transaction:
     """Build a transaction that deletes a network.
 
-    Raise InvalidRequest if a service uses the network. Tasks that are stopping don't block the
-    deletion, and keep their addresses until they have ended.
+    Raise InvalidRequest if a service uses the network, or with `prune` if a release does. Tasks
+    that are stopping don't block the deletion, and keep their addresses until they have ended.
     """
+    if prune and view.is_needed_by_release(api.TABLE_NETWORK, network_id):
+        raise FailedPrecondition(f"network {network_id} {NEEDED_BY_RELEASE}")
     if network_id in networks.PREDEFINED:
         raise FailedPrecondition(f"{network_id} is a pre-defined network and cannot be removed")
     if objects.require(view, api.Network, network_id).spec.ingress:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import redacted
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.validate.release_result import (
     result_of,
@@ -14,6 +15,7 @@ from swarm.manager.core.validate.release_result import (
     specs_of,
     without_restarts,
 )
+from swarm.model.features import RELEASE_LOGINS, is_enabled
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.stacks import ONE_OFF_OF_LABEL, stack_of
@@ -23,7 +25,7 @@ KEPT_RELEASES = 10
 
 
 def new_release(
-    after: View, stack: str, services: Iterable[api.Service], who: str, rollback_to: int
+    after: View, stack: str, services: Collection[api.Service], who: str, rollback_to: int
 ) -> api.Release:
     """Return the stack's next release. `after` is the state in which `services` are deployed."""
     number = max((release.number for release in after.releases_of(stack)), default=0) + 1
@@ -32,6 +34,7 @@ def new_release(
         for row in sorted(services, key=lambda row: row.name)
         if not is_one_off(after.spec(row.id, row.revision))
     ]
+    logins = {row.name: row.registry_auth for row in services if row.registry_auth}
     return api.Release(
         id=f"{stack}.{number}",
         stack=stack,
@@ -39,6 +42,8 @@ def new_release(
         who=who,
         services=entries,
         rollback_to=rollback_to,
+        # A manager of 0.2.0 would show the logins to users.
+        registry_auths=logins if is_enabled(RELEASE_LOGINS, after.cluster()) else {},
     )
 
 
@@ -129,7 +134,7 @@ def history(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
     for release in require_releases(view, stack):
         specs = specs_by_number[release.number] = specs_of(view, release)
         previous = specs_by_number.get(release.number - 1)
-        shown = api.ReleaseView(release=release)
+        shown = api.ReleaseView(release=redacted(release))
         shown.release.result.CopyFrom(result_of(view, release, now_ns))
         shown.changes.extend(_changes_between(previous, specs) if previous is not None else ())
         yield shown

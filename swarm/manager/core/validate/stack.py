@@ -25,6 +25,7 @@ from swarm.manager.core.store.kinds import KIND_BY_TABLE, KIND_BY_TYPE, by_stack
 from swarm.manager.core.store.objects import deletion_of, unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.manager.core.validate import (
+    ambiguous_names,
     networks,
     objects,
     releases,
@@ -89,6 +90,7 @@ def deploy(
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
     work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == api.TABLE_SERVICE else -1)
     _check_dependencies(work.draft, request.name, specs)
+    ambiguous_names.check_skipped_services(work.draft, request)
     return work.to_transaction(), work.done
 
 

@@ -19,6 +19,7 @@ from swarm.manager.core.validate.release_result import one_shot_names, result_of
 from swarm.model.health import Phase, judge_service
 from swarm.model.messages import copy_with
 from swarm.model.networks import overlay_networks_of
+from swarm.model.reference import parse
 from swarm.model.updates import is_paused, is_rolling_back
 from swarm.model.volumes import is_named_volume
 
@@ -148,7 +149,30 @@ def _restore_service(
         row.run_skipped = is_one_shot
         # The bad release's tasks must not stay while the service waits for its dependencies.
         row.held = row.held and not is_one_shot and not _has_running_task(draft, row)
+    service.attach_login(part, _find_login(work.view, work.stack, spec))
     work.add_part(part)
+
+
+def _find_login(view: View, stack_name: str, spec: api.ServiceSpec) -> str:
+    """Return the newest login that the service has had for its image's registry, or ""."""
+    name = spec.annotations.name
+    earlier = [
+        (release.registry_auths[name], view.spec(entry.service_id, entry.revision))
+        for release in view.releases_of(stack_name)
+        if name in release.registry_auths
+        for entry in release.services
+        if entry.name == name
+    ]
+    if (row := view.service_by_name(name)) and row.registry_auth:
+        earlier.append((row.registry_auth, view.current_spec(row.id)))
+    for login, used_with in reversed(earlier):
+        if used_with is not None and _registry_of(used_with) == _registry_of(spec):
+            return login
+    return ""
+
+
+def _registry_of(spec: api.ServiceSpec) -> str:
+    return parse(spec.task.container.image).domain
 
 
 def _is_settled(view: View, row: api.Service, *, is_one_shot: bool) -> bool:

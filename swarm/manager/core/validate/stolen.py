@@ -121,7 +121,9 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
         restorable_volumes=_sort_names(row.name for row in data if has_backup(view, row)),
         volumes=_sort_names(row.name for row in data if not has_backup(view, row)),
     )
+    with_login: set[str] = set()
     if stolen.was_manager:
+        with_login.update(name for row in old_rows(api.Release) for name in row.registry_auths)
         exposure.channels.extend(_sort_names(row.name for row in old_rows(api.Channel)))
         exposure.backup_passwords.extend(_sort_names(row.name for row in targets))
         exposure.tokens.extend(
@@ -144,7 +146,8 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
     exposure.secrets.extend(_sort_names(row.spec.annotations.name for row in secrets))
     exposure.configs.extend(_sort_names(row.spec.annotations.name for row in configs))
     exposure.environments.extend(_sort_names(with_variables))
-    exposure.registry_logins.extend(_sort_names(row.name for row in services if row.registry_auth))
+    with_login.update(row.name for row in services if row.registry_auth)
+    exposure.registry_logins.extend(_sort_names(with_login))
     exposure.s3_keys.extend(_sort_names(row.name for row in targets if row.secrets.environment))
     return exposure
 

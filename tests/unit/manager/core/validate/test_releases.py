@@ -20,6 +20,7 @@ from swarm.manager.core.validate import (
     stack_rollback,
     volumes,
 )
+from swarm.manager.core.validate.networks import remove as remove_network
 from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.tasks import is_terminal
@@ -477,7 +478,10 @@ def test_rollback_needs_its_config_and_a_network_by_name(shop):
     web.task.networks.add(network_name="back")
     shop.deploy(web, networks=networks, configs=[{"annotations": {"name": "site"}, "data": b"1"}])
     shop.deploy(spec("web"))
-    shop.remove(shop.store.get_by_name(api.Network, "back"))
+    back = shop.store.get_by_name(api.Network, "back")
+    with pytest.raises(InvalidRequest, match="is in use by a stack's earlier release"):
+        remove_network(shop.store, back.id, "ann", prune=True)
+    shop.submit(remove_network(shop.store, back.id, "ann"))
     with pytest.raises(InvalidRequest, match=r"removed: network back\."):
         shop.rollback()
     shop.deploy(networks=networks)
@@ -639,3 +643,33 @@ def test_update_that_replaces_no_task_blocks_no_dependent(shop):
     shop.deploy(spec("db"))
     shop.deploy(spec("db", "v2", replicas=0), spec("web", depends_on=[{"service_name": "db"}]))
     assert shop.images() == {"web": "v1"}
+
+
+def test_rollback_restores_the_newest_login_of_a_registry(shop):
+    shop.deploy(spec("web", "a.test/v1"), registry_auths={"web": "expired"})
+    shop.deploy(spec("web", "a.test/v2"), registry_auths={"web": "login-a"})
+    shop.deploy(spec("web", "b.test/v3"), registry_auths={"web": "login-b"})
+    shop.deploy(spec("db"), prune=True)
+    for number, login in ((1, "login-a"), (3, "login-b")):
+        shop.rollback(to=number)
+        assert shop.store.service_by_name("web").registry_auth == login
+    assert "login-" not in str([*releases.history(shop.store, "shop", shop.now_ns)])
+
+
+def test_release_has_no_logins_while_old_managers_remain(shop):
+    with patch.object(Store, "cluster", return_value=api.Cluster(feature_level=2)):
+        row = api.Service(name="web", registry_auth="login")
+        assert not releases.new_release(shop.store, "shop", [row], "ann", 0).registry_auths
+
+
+def test_part_of_a_project_must_not_reach_a_foreign_db(shop):
+    report_path(shop, "a")
+    db, app = spec("shop_db"), spec("blog_app")
+    db.task.networks.add(network_name="proxy", aliases=["db"])
+    app.task.networks.add(network_name="proxy")
+    shop.deploy(db, networks=[{"annotations": {"name": "proxy"}}])
+    request = api.DeployStackRequest(name="blog", services=[app], unselected_services=["db"])
+    stack.deploy(shop.store, request, shop.ids, shop.now_ns, "ann")
+    request.skipped_services.append("db")
+    with pytest.raises(InvalidRequest, match="its name leads to service shop_db"):
+        stack.deploy(shop.store, request, shop.ids, shop.now_ns, "ann")
