@@ -15,6 +15,20 @@ from swarm.cli.framework.flags import STRING, docker_bool_option, list_option
 from swarm.cli.framework.run import run
 from swarm.cli.framework.session import Session
 
+# A newcomer needs these commands, in this order.
+_COMMON = {
+    "init": "Create a cluster, here or on machines such as ssh://root@n1",
+    "service create": "Run replicas of an image",
+    "addon enable https": "Serve your domains with certificates",
+    "stack deploy": "Build and run a Compose project",
+    "backup-target add": "Back up all data every night",
+    "ui": "Watch and change the cluster in your browser",
+    "explain": "Find out why something doesn't run",
+    "stack rollback": "Undo a bad release",
+    "drill": "Show what the loss of a machine would break",
+    "stack restore": "Get a stack's data back from a backup",
+    "cluster upgrade": "Give all nodes this version",
+}
 _GROUPS = (
     lazy_group("addon", "addon", "Deploy built-in stacks, such as HTTPS and monitoring"),
     lazy_group("backup-target", "volume.targets", "Manage where volumes are backed up to"),
@@ -98,6 +112,7 @@ _TOKEN_AS_ARGUMENT = (
     cls=DockerGroup,
     name="swarmctl",
     help="Run containers on a cluster of machines",
+    common=_COMMON,
     lazy=(*_GROUPS, *_VERBS),
     unsupported=(*_DOCKER_VERBS, *_DOCKER_FLAGS),
     invoke_without_command=True,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import difflib
 import importlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, cast
 
 import click
@@ -190,15 +190,22 @@ class DockerGroup(_DockerSyntax, click.Group):
     """A group of commands, such as `service` or swarmctl itself.
 
     `lazy` subcommands are imported on first use. `unsupported` lists Docker's flags and subcommands
-    that aren't implemented.
+    that aren't implemented. The help begins with `common`, which maps commands to their summaries.
     """
 
     command_class = DockerCommand
     group_class = type
 
-    def __init__(self, *args: Any, lazy: Sequence[LazyCommand] = (), **kwargs: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        lazy: Sequence[LazyCommand] = (),
+        common: Mapping[str, str] | None = None,
+        **kwargs: Any,
+    ) -> None:
         super().__init__(*args, **kwargs)
         self._lazy = {command.name: command for command in lazy}
+        self._common = common or {}
 
     def get_usage(self, ctx: click.Context) -> str:
         options = "[OPTIONS] " if help_text.visible_options(self) else ""
@@ -268,6 +275,7 @@ class DockerGroup(_DockerSyntax, click.Group):
         return [
             aliases,
             *([options] if ctx.parent else []),
+            help_text.describe_commands("Common Commands", list(self._common.items())),
             help_text.describe_commands("Management Commands", groups),
             help_text.describe_commands("Commands", verbs),
             *([] if ctx.parent else [options]),
