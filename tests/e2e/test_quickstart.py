@@ -2,12 +2,13 @@
 
 from tests.support.cluster import Clusters
 from tests.support.needs import OCI, needs
-from tests.support.quickstart import follow_hints, follow_readme, run_quickstart
+from tests.support.quickstart import deploy_visits, follow_hints, follow_readme, run_quickstart
 
 
 @needs(*OCI, "dockerd")
-def test_quickstart_and_compose_step_work_as_typed(clusters: Clusters) -> None:
+def test_quickstart_and_next_steps_work_as_typed(clusters: Clusters) -> None:
     cluster = clusters.folder()
     output = run_quickstart(cluster, "oci")
+    deploy_visits(cluster)
     follow_readme(cluster)
     follow_hints(cluster, output)

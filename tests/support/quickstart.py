@@ -1,4 +1,4 @@
-"""Run the quickstart and the README's next step, as a newcomer would."""
+"""Run the quickstart and the steps that follow it, as a newcomer would."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from pathlib import Path
 from tests.support.cluster import Cluster
 from tests.support.gate import count_daemons
 from tests.support.leftovers import processes_of
-from tests.support.pages import blocks_of
+from tests.support.pages import DOCS, blocks_of
 from tests.support.paths import ROOT
+from tests.support.waiting import until
 
 _TIMEOUT_S = 240.0  # This limit only catches hangs.
 
@@ -43,11 +44,30 @@ def run_quickstart(cluster: Cluster, runtime: str, prefix: Sequence[str] = ()) -
 
 
 def follow_readme(cluster: Cluster) -> None:
-    """Run the README's Compose step, and check that one service has called the other."""
-    (step,) = (b.text for b in blocks_of(ROOT / "README.md") if "stack deploy" in b.text)
-    step = step.replace(".venv/bin", str(Path(sys.executable).parent))
-    step = step.replace(".state/quickstart", str(cluster.folder))
-    assert _run(cluster, "sh", "-ec", step).endswith("Visits: 1\n")
+    """Run the README's failover, and start the killed leader again."""
+    assert "swarmctl join --token" in _run(cluster, "sh", "-ec", _read_failover(cluster))
+    (killed,) = (name for name, row in cluster.nodes().items() if row["State"] != "running")
+    until(lambda: sum(node != killed for node in cluster.running("hello").values()) == 3)
+    _run_after_env(cluster, f"swarmctl local start {killed}")
+
+
+def deploy_visits(cluster: Cluster) -> None:
+    """Run the tutorial's Compose step, and check that one service has called the other."""
+    blocks = blocks_of(DOCS / "start" / "one-machine.md")
+    (step,) = (block.text for block in blocks if "stack deploy" in block.text)
+    assert _run_after_env(cluster, step).endswith("Visits: 1\n")
+
+
+def _read_failover(cluster: Cluster) -> str:
+    (step,) = (block.text for block in blocks_of(ROOT / "README.md") if "local kill" in block.text)
+    step = step.replace("$PWD/.venv/bin", str(Path(sys.executable).parent))
+    return step.replace(".state/quickstart", str(cluster.folder))
+
+
+def _run_after_env(cluster: Cluster, script: str) -> str:
+    """Run a script in a shell that the README's first lines have pointed at the cluster."""
+    set_up = _read_failover(cluster).partition("swarmctl service")[0]
+    return _run(cluster, "sh", "-ec", set_up + script)
 
 
 def follow_hints(cluster: Cluster, output: str) -> None:

@@ -13,7 +13,7 @@ import pytest
 from tests.support.cluster import Cluster, Clusters
 from tests.support.needs import BY_RUNTIME, require
 from tests.support.paths import ROOT
-from tests.support.quickstart import follow_hints, follow_readme, run_quickstart
+from tests.support.quickstart import deploy_visits, follow_hints, run_quickstart
 from tests.support.waiting import until
 
 # Like an ordinary user in the group `docker`, these nodes may not create a router.
@@ -70,7 +70,7 @@ def test_quickstart_leaves_nothing_in_docker(
     cluster.docker_host = f"unix://{dockerd}"
     before = list_docker_objects(cluster)
     output = run_quickstart(cluster, "docker", prefix)
-    follow_readme(cluster)
+    deploy_visits(cluster)
     cluster.do("network", "create", "other")
     cluster.do("service", "create", "--name", "stranger", "--network", "other", "swarm/demo")
     assert "bad address" in cluster.run("exec", "stranger", "wget", "http://counter:8000").stderr
