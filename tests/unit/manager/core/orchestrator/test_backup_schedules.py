@@ -10,9 +10,9 @@ from swarm.model.messages import copy_with
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from tests.support.data_cluster import db
+from tests.support.placement import labelled
 from tests.support.volume_records import add_rows, record
 from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
-from tests.unit.manager.core.orchestrator.test_data_placement import labelled
 from tests.unit.manager.core.orchestrator.test_transfers import (
     add_target,
     begin,

@@ -11,7 +11,7 @@ from swarm.manager.core.volumes.records import get_record
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 from tests.support.data_cluster import DataCluster, db
-from tests.unit.manager.core.orchestrator.test_data_placement import (
+from tests.support.placement import (
     ANONYMOUS,
     have,
     labelled,

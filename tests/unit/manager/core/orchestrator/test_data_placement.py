@@ -8,71 +8,34 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import node as nodes
-from swarm.manager.core.validate import volume_choices, volume_writers, volumes
+from swarm.manager.core.validate import volume_writers, volumes
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
-
-ANONYMOUS = "3f" * 32
-ACTIVE, DRAIN = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_DRAIN
-ABANDON, UNDO, CHOOSE = api.VolumeAction.values()
-
-
-def with_volume(cluster, source: str = "data", replicas: int | None = 1, **task) -> api.ServiceSpec:
-    spec = cluster.spec(replicas, **task)
-    kind = api.MOUNT_TYPE_BIND if source.startswith("/") else api.MOUNT_TYPE_VOLUME
-    spec.task.container.mounts.add(type=kind, source=source, target="/data")
-    return spec
-
-
-def labelled(spec: api.ServiceSpec, label: str, value: str = "true") -> api.ServiceSpec:
-    spec.annotations.labels[label] = value
-    return spec
-
-
-def on(node: str) -> api.Placement:
-    return api.Placement(constraints=[f"node.hostname=={node}"])
-
-
-def have(cluster, names: str, volume: str = "data") -> None:
-    """Let nodes report a volume."""
-    for name in names:
-        cluster.change_node(name, lambda row: row.description.volumes.add(name=volume))
-
-
-def choose(cluster, action, *names: str, volume: str = "data", force: bool = True) -> None:
-    request = api.ChooseVolumesRequest(names=[volume], nodes=names, action=action, force=force)
-    cluster.request(volume_choices.choose(cluster.store, request, "user"))
-
-
-def remove(cluster, service: str) -> None:
-    cluster.remove_service(service)
-    cluster.obey()
-
-
-def stop_and_start(cluster, service: str) -> None:
-    for replicas in (0, 1):
-        cluster.scale(service, replicas)
-        cluster.obey()
-
-
-def node_of(cluster, service: str) -> str:
-    (task,) = cluster.running(service)
-    return task.node_id
-
-
-def start(cluster, name: str, spec: api.ServiceSpec) -> str:
-    cluster.create_service(name, spec)
-    cluster.obey()
-    return node_of(cluster, name)
-
-
-def crash(cluster, service: str) -> None:
-    for task in cluster.running(service):
-        cluster.report(task, api.TASK_STATE_FAILED)
-    cluster.pass_time(6)
+from tests.support.placement import (
+    ABANDON,
+    ACTIVE,
+    ANONYMOUS,
+    CHOOSE,
+    DRAIN,
+    UNDO,
+    choose,
+    crash,
+    have,
+    labelled,
+    lose,
+    mounting,
+    named,
+    node_of,
+    on,
+    remove,
+    spread_of,
+    start,
+    stop_and_start,
+    with_volume,
+)
 
 
 def others_on(cluster, node: str, count: int) -> None:
@@ -80,11 +43,6 @@ def others_on(cluster, node: str, count: int) -> None:
     constraint = api.Placement(constraints=[f"node.hostname=={node}"])
     cluster.create_service(f"others-{node}", cluster.spec(count, placement=constraint))
     cluster.obey()
-
-
-def lose(cluster, node: str) -> None:
-    cluster.say_goodbye(node)
-    cluster.pass_time(10)
 
 
 def start_on_busy_node(cluster, spec: api.ServiceSpec) -> str:
@@ -365,17 +323,6 @@ def test_volumes_that_a_service_mounts_together_share_a_node(cluster) -> None:
     assert start(cluster, "app", with_volume(cluster, "two")) == home
 
 
-def mounting(cluster, *sources: str, replicas: int | None = 1, **task) -> api.ServiceSpec:
-    """Return a spec with these volumes. A name that ends with ":ro" is only read."""
-    spec = cluster.spec(replicas, **task)
-    for source in sources:
-        name, _, mode = source.partition(":")
-        spec.task.container.mounts.add(
-            type=api.MOUNT_TYPE_VOLUME, source=name, target=f"/{name}", read_only=bool(mode)
-        )
-    return spec
-
-
 def start_later(cluster, name: str) -> str:
     cluster.scale(name, 1)
     cluster.obey()
@@ -568,11 +515,6 @@ def test_volume_must_exist_until_a_user_removes_it(cluster) -> None:
     assert not must_exist()
 
 
-def named(spec: api.ServiceSpec, name: str = "db") -> api.ServiceSpec:
-    spec.annotations.name = name
-    return spec
-
-
 @pytest.mark.parametrize("before", [0, 1])
 @pytest.mark.parametrize("source", ["data", "{{.Service.Name}}", "/srv/db"])
 def test_scaling_to_several_writers_needs_the_label(cluster, before: int, source: str) -> None:
@@ -644,12 +586,6 @@ def test_unknown_fuse_file_system_ties_its_task(cluster) -> None:
     spec.task.container.mounts[0].volume_options["type"] = "fuse.mergerfs"
     lose(cluster, start(cluster, "db", spec))
     assert not cluster.running("db")
-
-
-def spread_of(cluster, name: str, spec: api.ServiceSpec) -> dict[str, int]:
-    cluster.create_service(name, spec)
-    cluster.obey()
-    return cluster.spread(name)
 
 
 def test_volume_that_is_declared_shared_ties_no_task(cluster) -> None:

@@ -17,9 +17,7 @@ from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SHARED_VOLUMES
 from swarm.model.transfers import is_running
-from tests.support.small_cluster import SmallCluster
-from tests.support.volume_records import add_rows, record
-from tests.unit.manager.core.orchestrator.test_data_placement import (
+from tests.support.placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,
@@ -38,6 +36,8 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
     stop_and_start,
     with_volume,
 )
+from tests.support.small_cluster import SmallCluster
+from tests.support.volume_records import add_rows, record
 
 PASSWORD = "the user's password"
 HOUR_S = 3600

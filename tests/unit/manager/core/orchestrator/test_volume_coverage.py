@@ -24,7 +24,7 @@ from swarm.model.settings import (
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_HOUR
 from tests.support.data_cluster import db
-from tests.unit.manager.core.orchestrator.test_data_placement import (
+from tests.support.placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,

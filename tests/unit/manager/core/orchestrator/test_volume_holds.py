@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from tests.unit.manager.core.orchestrator.test_data_placement import (
+from tests.support.placement import (
     DRAIN,
     crash,
     mounting,

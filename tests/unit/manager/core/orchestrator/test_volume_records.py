@@ -14,8 +14,7 @@ from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.volumes import anonymous_name
 from tests.support.data_cluster import db
-from tests.support.volume_records import change_record
-from tests.unit.manager.core.orchestrator.test_data_placement import (
+from tests.support.placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,
@@ -31,6 +30,7 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
     stop_and_start,
     with_volume,
 )
+from tests.support.volume_records import change_record
 
 FOLDER = "/srv/db"
 

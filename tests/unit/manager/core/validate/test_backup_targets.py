@@ -10,8 +10,8 @@ from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
 from swarm.model.transfers import STATE_REPOSITORY
 from tests.support.data_cluster import DataCluster, db
+from tests.support.placement import labelled
 from tests.support.volume_records import add_rows, record, with_rows
-from tests.unit.manager.core.orchestrator.test_data_placement import labelled
 
 
 def add(cluster, name: str = "second", **fields) -> None:

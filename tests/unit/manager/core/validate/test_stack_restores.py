@@ -13,8 +13,8 @@ from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
 from tests.support.data_cluster import DataCluster, db
+from tests.support.placement import labelled, lose
 from tests.support.volume_records import record, with_rows
-from tests.unit.manager.core.orchestrator.test_data_placement import labelled, lose
 from tests.unit.manager.core.orchestrator.test_transfers import add_target
 from tests.unit.manager.core.validate.test_transfer_requests import RESTORE, deploy, status
 

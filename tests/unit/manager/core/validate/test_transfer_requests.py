@@ -10,8 +10,8 @@ from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks import RUN_LABEL
 from tests.support.data_cluster import DataCluster, db
+from tests.support.placement import have, labelled
 from tests.support.volume_records import record, with_rows
-from tests.unit.manager.core.orchestrator.test_data_placement import have, labelled
 from tests.unit.manager.core.orchestrator.test_transfers import add_target
 
 BACKUP_KIND, RESTORE = api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_RESTORE

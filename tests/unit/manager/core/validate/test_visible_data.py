@@ -14,9 +14,9 @@ from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import CANARY, MULTI_WRITER, SHARED_VOLUMES
 from tests.support.data_cluster import DataCluster, db
+from tests.support.placement import have, labelled
 from tests.support.small_cluster import SECOND
 from tests.support.volume_records import add_rows, change_record, record
-from tests.unit.manager.core.orchestrator.test_data_placement import have, labelled
 
 
 def running(*mounts: str, replicas: int | None = 1) -> DataCluster:

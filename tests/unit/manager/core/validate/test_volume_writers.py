@@ -8,7 +8,7 @@ from swarm.manager.core.validate.service import find_warnings
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.stacks import RUN_LABEL
 from tests.support.data_cluster import DataCluster, db
-from tests.unit.manager.core.orchestrator.test_data_placement import labelled
+from tests.support.placement import labelled
 from tests.unit.manager.core.validate.test_visible_data import running
 
 
