@@ -15,6 +15,7 @@ from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.kinds import by_key_digest, by_writer
 from swarm.manager.core.volumes import anonymous, bind_sources, departures, records
+from swarm.manager.core.volumes.groups import group_of, mounted_by
 from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
@@ -100,6 +101,8 @@ def _move_to_successor(draft: Draft, node: api.Node) -> None:
     for old in draft.find(api.VolumeRecord, by_key_digest, digest):
         if old.node_id == node.id or not _was_gone_before(draft.node(old.node_id), node):
             continue
+        if _changes_name_on(draft, old, node):
+            continue  # Its replica must wait for a user, or it would start on an empty volume.
         place = records.new_record(old.name, node)
         moved = copy_with(old)
         moved.MergeFrom(place)
@@ -113,6 +116,16 @@ def _move_to_successor(draft: Draft, node: api.Node) -> None:
                 moved.meta.CopyFrom(present.meta)
                 draft.replace(moved)
             draft.delete(api.TABLE_VOLUME_RECORD, old.id)
+
+
+def _changes_name_on(view: View, record: api.VolumeRecord, node: api.Node) -> bool:
+    """Return True if a replica names the volume after its node, and would not find it on `node`."""
+    group = group_of(view, [record.name], record.node_id)
+    return not record.service_id and any(
+        record.name in mounted_by(view, one, group.node).keys() - mounted_by(view, one, node)
+        for one in group.replicas
+        if one.slot
+    )
 
 
 def _was_gone_before(former: api.Node | None, node: api.Node) -> bool:

@@ -237,6 +237,17 @@ def test_only_the_same_machine_inherits_volumes(cluster, case: str) -> None:
     assert ("d" in cluster.spread("db")) == (case == "same machine")
 
 
+def test_replica_waits_for_a_volume_with_a_former_node_id(cluster) -> None:
+    key = api.VolumeKey(digest=hashlib.sha256(b"key").digest())
+    cluster.change_node("a", lambda row: row.description.volume_key.CopyFrom(key))
+    assert start(cluster, "db", with_volume(cluster, "v-{{.Node.ID}}")) == "a"
+    lose(cluster, "a")
+    cluster.add_node("d")
+    cluster.change_node("d", lambda row: setattr(row.description.volume_key, "former", b"key"))
+    cluster.pass_time(1)
+    assert "volume v-a is on a" in cluster.pending("db")
+
+
 @pytest.mark.parametrize("replicas", [1, None])
 def test_no_task_is_assigned_while_a_writer_stops(cluster, replicas: int | None) -> None:
     spec = with_volume(cluster, replicas=replicas, placement=on("a"))
