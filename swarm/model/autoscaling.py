@@ -6,8 +6,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.messages import copy_with
 from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_DOWN_AFTER, AUTOSCALE_MAX, AUTOSCALE_MIN
 from swarm.model.units import format_count
+
+_SETTINGS = (AUTOSCALE_CPU, AUTOSCALE_MIN, AUTOSCALE_MAX, AUTOSCALE_DOWN_AFTER)
 
 
 class Policy(NamedTuple):
@@ -25,8 +28,7 @@ def policy_of(spec: api.ServiceSpec) -> Policy | None:
     if spec.replicated.replicas and AUTOSCALE_CPU.label in spec.annotations.labels:
         # The store calls this while it applies an entry, which must never fail.
         with suppress(ValueError):
-            settings = (AUTOSCALE_CPU, AUTOSCALE_MIN, AUTOSCALE_MAX, AUTOSCALE_DOWN_AFTER)
-            return Policy(*(setting.value_in(spec) for setting in settings))
+            return Policy(*(setting.value_in(spec) for setting in _SETTINGS))
     return None
 
 
@@ -34,6 +36,15 @@ def most_replicas(spec: api.ServiceSpec) -> int:
     """Return the highest number of replicas that a replicated service can get with this spec."""
     policy = policy_of(spec)
     return policy.replicas_max if policy is not None else spec.replicated.replicas
+
+
+def with_one_replica(spec: api.ServiceSpec) -> api.ServiceSpec:
+    """Return a copy of the spec that has one replica, and doesn't follow its load."""
+    single = copy_with(spec)
+    single.replicated.replicas = 1
+    for setting in _SETTINGS:
+        single.annotations.labels.pop(setting.label, None)
+    return single
 
 
 def describe_autoscaling(service: api.Service) -> str:

@@ -17,6 +17,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.proxy_routes import ProxyRoutes
 from swarm.manager.core.volumes.departures import find_switched_path
+from swarm.manager.core.volumes.single_writer import limit_rollback
 from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.tasks import has_ended_by_itself, has_failed, is_excused, task_name, why_ended
@@ -208,6 +209,7 @@ def _roll_back(
         return ". It can't be rolled back, because the service has no previous version"
     if path := find_switched_path(ctx.draft, service, previous):
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
+    previous = limit_rollback(ctx.draft, service.id, previous)
     try:
         restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
         ProxyRoutes(ctx.draft).admit_revision(row)

@@ -38,8 +38,8 @@ from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
-from swarm.manager.core.validate.volume_writers import warn_of_writers
 from swarm.manager.core.volumes.anonymous import describe_data
+from swarm.manager.core.volumes.single_writer import warn_of_writers
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
 from swarm.model.autoscaling import describe_autoscaling, policy_of

@@ -10,6 +10,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import releases, resolve, service, stack, stack_rollback
 from swarm.manager.core.validate.release_result import runs_alike, specs_of
+from swarm.manager.core.volumes.single_writer import limit_rollback
 from swarm.model.updates import has_canary, without_canary
 
 
@@ -47,7 +48,7 @@ def end(
     )
     if request.stack and not request.promote:
         answer.notes.append(
-            "Only the canaries go back, because no release that succeeded has their old version. "
+            "Only the canaries go back, because no release that succeeded matches them. "
             f"See `swarmctl stack history {request.stack}`."
         )
     return work.to_transaction(), answer
@@ -70,12 +71,16 @@ def _release_before(
     """Return the number of the good release that the canaries' release replaces, or 0.
 
     There is none if a canary or its old version came from `service update` or Docker's client.
+    Neither is there one if that release would give a volume several writers.
     """
     kept = view.releases_of(request.stack)
     good = releases.newest_succeeded(kept[:-1])
     if good is None:
         return 0
     old, new = specs_of(view, good), specs_of(view, kept[-1])
+    for row in filter(None, map(view.service_by_name, old)):
+        if limit_rollback(view, row.id, old[row.name]) != old[row.name]:
+            return 0
     pairs = [(old.get(row.name), view.spec(row.id, row.stable_revision)) for row in rows]
     pairs += [(new.get(row.name), view.spec(row.id, row.task_revision)) for row in rows]
     return good.number if all(a and b and runs_alike(a, b) for a, b in pairs) else 0

@@ -11,8 +11,8 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.validate.visible_data import judge_rename
-from swarm.manager.core.validate.volume_writers import SHARING_HINT, exclusive_mounts
 from swarm.manager.core.volumes import anonymous
+from swarm.manager.core.volumes.single_writer import SHARING_HINT, exclusive_mounts
 from swarm.model.stacks import short_name, stack_of
 from swarm.model.volumes import describe_volume
 

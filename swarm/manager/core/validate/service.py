@@ -31,14 +31,13 @@ from swarm.manager.core.validate import (
     one_machine,
     secret_config_references,
     service_spec,
-    volume_writers,
     volumes,
 )
 from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.validate.backup_targets import warn_of_idle_labels
 from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
 from swarm.manager.core.validate.proxy_warnings import warn_of_unserved_labels
-from swarm.manager.core.volumes import anonymous
+from swarm.manager.core.volumes import anonymous, single_writer
 from swarm.model import defaults
 from swarm.model.autoscaling import most_replicas, policy_of
 from swarm.model.containers import is_container
@@ -100,7 +99,7 @@ def update(
     _check_unchangeable(old_spec, spec)
     if not is_rollback:
         _check_fits_canary(current, old_spec, spec)
-    volume_writers.check_scaling(view, old_spec, spec, is_rollback=is_rollback)
+    single_writer.check_scaling(view, old_spec, spec, is_rollback=is_rollback)
     if spec.annotations.name != current.name:
         objects.check_name_free(view, api.Service, spec.annotations.name)
     if spec != old_spec or (is_job(spec) and not is_scheduled(current)):
@@ -137,9 +136,11 @@ def rollback(
     secret_config_references.check_exist(view, current, revision, earlier)
     networks.check_exist(view, current, revision, earlier)
     images.check_exists(view, current, revision)
-    volume_writers.check_scaling(view, view.current_spec(service_id), earlier, is_rollback=True)
-    service, row = next_revision(view, current, earlier, who, is_rollback=True)
     is_abort = has_canary(current) and revision == current.previous_revision
+    if is_abort:
+        earlier = single_writer.limit_rollback(view, service_id, earlier)
+    single_writer.check_scaling(view, view.current_spec(service_id), earlier, is_rollback=True)
+    service, row = next_revision(view, current, earlier, who, is_rollback=True)
     service.previous_revision = 0 if is_abort else current.revision
     # A rollback is an emergency exit, so it never begins a wait for dependencies.
     service.held &= must_wait(view, current, service, earlier)
@@ -215,7 +216,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
     return [
         *service_spec.warnings_about(spec),
         *node_support.warn_of_waiting(view, spec),
-        *volume_writers.warn_of_writers(view, spec),
+        *single_writer.warn_of_writers(view, spec),
         *warn_of_idle_labels(view, spec),
         *one_machine.warn_of_host_gateway(view, spec),
         *warn_of_worker_socket(view, spec),

@@ -8,8 +8,8 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import node as nodes
-from swarm.manager.core.validate import volume_writers, volumes
-from swarm.manager.core.volumes import records
+from swarm.manager.core.validate import volumes
+from swarm.manager.core.volumes import records, single_writer
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
@@ -533,10 +533,10 @@ def test_scaling_to_several_writers_needs_the_label(cluster, before: int, source
     start(cluster, "db", with_volume(cluster, source))
     old, new = (named(with_volume(cluster, source, count)) for count in (before, 2))
     with pytest.raises(InvalidRequest, match=f"{MULTI_WRITER.label}=true"):
-        volume_writers.check_scaling(cluster.store, old, new)
-    volume_writers.check_scaling(cluster.store, old, labelled(new, MULTI_WRITER.label))
+        single_writer.check_scaling(cluster.store, old, new)
+    single_writer.check_scaling(cluster.store, old, labelled(new, MULTI_WRITER.label))
     old, new = (named(with_volume(cluster, "d-{{.Task.Slot}}", count)) for count in (before, 2))
-    volume_writers.check_scaling(cluster.store, old, new)
+    single_writer.check_scaling(cluster.store, old, new)
 
 
 def test_writers_of_separate_subpaths_get_no_warning(cluster) -> None:
@@ -546,7 +546,7 @@ def test_writers_of_separate_subpaths_get_no_warning(cluster) -> None:
         return spec
 
     def warn(spec: api.ServiceSpec) -> str:
-        return " ".join(volume_writers.warn_of_writers(cluster.store, spec))
+        return " ".join(single_writer.warn_of_writers(cluster.store, spec))
 
     start(cluster, "db", part("one", "db"))
     assert warn(part("two", "other")) == warn(part("{{.Task.Slot}}", "other", 2)) == ""
@@ -556,7 +556,7 @@ def test_writers_of_separate_subpaths_get_no_warning(cluster) -> None:
 
 def test_other_ways_to_several_writers_get_a_warning(cluster) -> None:
     def warn(spec: api.ServiceSpec) -> str:
-        return " ".join(volume_writers.warn_of_writers(cluster.store, spec))
+        return " ".join(single_writer.warn_of_writers(cluster.store, spec))
 
     start(cluster, "db", named(with_volume(cluster)))
     assert warn(named(with_volume(cluster))) == ""

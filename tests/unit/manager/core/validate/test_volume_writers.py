@@ -4,8 +4,10 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.validate import canaries
 from swarm.manager.core.validate.service import find_warnings
-from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
+from swarm.model.autoscaling import most_replicas
+from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.stacks import RUN_LABEL
 from tests.support.data_cluster import DataCluster, db
 from tests.support.placement import labelled
@@ -33,6 +35,45 @@ def test_rollback_cannot_bring_back_a_second_writer() -> None:
     cluster.deploy(labelled(db("data:/d", replicas=2), MULTI_WRITER.label))
     cluster.deploy(db("data:/d"))
     cluster.roll_back(cluster.task().service_id)
+
+
+def with_new_image(replicas: int) -> api.ServiceSpec:
+    spec = db("data:/d", replicas=replicas)
+    spec.task.container.image = "db:2"
+    return spec
+
+
+def image_and_replicas(cluster: DataCluster) -> tuple[str, int]:
+    spec = cluster.store.current_spec(cluster.store.service_by_name("g_db").id)
+    return spec.task.container.image, most_replicas(spec)
+
+
+@pytest.mark.parametrize(
+    ("labels", "replicas"),
+    [
+        ({}, 1),
+        ({AUTOSCALE_CPU.label: "0.5", AUTOSCALE_MAX.label: "2"}, 1),
+        ({MULTI_WRITER.label: "true"}, 2),
+    ],
+)
+def test_automatic_rollback_keeps_a_single_writer(labels, replicas) -> None:
+    cluster, old, new = DataCluster(), db("data:/d", replicas=2), with_new_image(1)
+    old.annotations.labels.update(labels)
+    new.update.failure_action, new.update.monitor_ns = api.UPDATE_FAILURE_ACTION_ROLLBACK, 10**11
+    cluster.deploy(old)
+    cluster.deploy(new)
+    cluster.report(cluster.task(), api.TASK_STATE_FAILED)
+    assert image_and_replicas(cluster) == ("db", replicas)
+
+
+@pytest.mark.parametrize("target", [{"service": "g_db"}, {"stack": "g"}])
+def test_aborted_canary_keeps_a_single_writer(target) -> None:
+    cluster = running("data:/d", replicas=2)
+    for replicas in (2, 1):
+        cluster.deploy(labelled(with_new_image(replicas), CANARY.label, "1"))
+    request = api.EndCanariesRequest(**target)
+    cluster.submit(canaries.end(cluster.store, request, cluster.ids, cluster.now_ns, "ann")[0])
+    assert image_and_replicas(cluster) == ("db", 1)
 
 
 def test_service_that_starts_with_several_writers_scales() -> None:

@@ -12,7 +12,7 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.model.autoscaling import most_replicas
+from swarm.model.autoscaling import most_replicas, with_one_replica
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_scaled_to_zero
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
@@ -39,6 +39,19 @@ def check_scaling(
             f"would write to {describe_data(view, volume)}. That destroys a database. "
             f"{_ROLLBACK_HINT if is_rollback else SHARING_HINT}"
         )
+
+
+def limit_rollback(view: View, service_id: str, earlier: api.ServiceSpec) -> api.ServiceSpec:
+    """Return the spec that a failed update or an aborted canary returns to.
+
+    A refusal would keep the bad version. So the service gets one replica, if the earlier number
+    would give its volume several writers.
+    """
+    try:
+        check_scaling(view, view.current_spec(service_id), earlier)
+    except FailedPrecondition:
+        return with_one_replica(earlier)
+    return earlier
 
 
 def exclusive_mounts(view: View, spec: api.ServiceSpec) -> list[api.Mount]:
