@@ -6,13 +6,14 @@ Its newest writes are then in the other volume, so only a user may send it back 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import dropwhile
 
 from swarm import api
 from swarm.manager.core.store import Draft, View
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import anonymous, records
 from swarm.model.messages import copy_with
-from swarm.model.tasks import data_of
+from swarm.model.tasks import data_of, is_desired_running, slot_key
 from swarm.model.volumes import clean_path
 
 
@@ -20,7 +21,7 @@ def record_departures(draft: Draft, task: api.Task) -> None:
     """Mark the volumes that a running task's replica has had at the task's paths before."""
     spec = draft.spec(task.service_id, task.revision)
     is_up = task.status.state == task.desired_state == api.TASK_STATE_RUNNING
-    if not is_up or task.outgoing or spec is None or not anonymous.can_inherit(spec):
+    if not is_up or spec is None or not anonymous.can_inherit(spec):
         return
     replica = (task.service_name, task.slot)
     paths = {*_source_by_path(spec), *task.status.targets.values()}
@@ -28,7 +29,11 @@ def record_departures(draft: Draft, task: api.Task) -> None:
         rows = records.records_written_by(draft, *replica)
     else:
         rows = records.active_on_node(draft, task.node_id)
-    for old in list(rows):
+    # During an update, a task still runs next to its successors, which decide about these volumes.
+    of_slot = filter(is_desired_running, draft.tasks_of_slot(*slot_key(task)))
+    tasks = list(dropwhile(lambda other: other.id != task.id, of_slot))
+    undecided = {name for one in tasks for name in data_of(one)} if len(tasks) > 1 else ()
+    for old in [row for row in rows if row.name not in undecided]:
         record = copy_with(old)
         for writer in record.writers:
             if (writer.service_name, writer.slot) == replica and _path_of(old, writer) in paths:

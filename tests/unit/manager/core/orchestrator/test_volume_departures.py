@@ -83,6 +83,17 @@ def test_outgoing_task_doesnt_leave_its_successors_volume(cluster: DataCluster) 
     assert not find_path(cluster, db("old:/d"))
 
 
+def test_start_first_doesnt_leave_the_new_volume(cluster: DataCluster) -> None:
+    run(cluster, db("old:/d"))
+    old, spec = cluster.task(), db("new:/d")
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    cluster.update_service("g_db", spec)
+    cluster.report(old, api.TASK_STATE_RUNNING, health="healthy")
+    assert not find_path(cluster, db("old:/d"))
+    cluster.obey()
+    assert find_path(cluster, db("old:/d")) == "/d"
+
+
 def test_job_can_return_to_an_earlier_volume(cluster: DataCluster) -> None:
     specs = db("old:/d"), db("new:/d")
     for spec in specs:
