@@ -84,6 +84,12 @@ def is_inside(path: str, folder: str) -> bool:
     return f"{path}/".startswith(f"{folder.rstrip('/')}/")
 
 
+def mounts_inside(mounts: Iterable[api.Mount], path: str) -> list[api.Mount]:
+    """Return the mounts whose targets lie below a normalized path."""
+    others = (mount for mount in mounts if clean_path(mount.target) != path)
+    return [mount for mount in others if is_inside(clean_path(mount.target), path)]
+
+
 def is_folder(name: str) -> bool:
     """Return True if the name is a bind-mounted path, and not a volume's name."""
     return name.startswith("/")

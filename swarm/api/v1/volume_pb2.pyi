@@ -247,6 +247,8 @@ class VolumeWriter(_message.Message):
     MAY_LEAVE_AFTER_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     HAS_LEFT_FIELD_NUMBER: _builtins.int
+    SUBPATH_FIELD_NUMBER: _builtins.int
+    INNER_MOUNT_COUNT_FIELD_NUMBER: _builtins.int
     service_name: _builtins.str
     slot: _builtins.int
     """The slot is 0 in a global service."""
@@ -260,6 +262,11 @@ class VolumeWriter(_message.Message):
     """The path at which the replica has last mounted a named volume."""
     has_left: _builtins.bool
     """True once the replica has run with something else at the volume's path."""
+    subpath: _builtins.str
+    """The subpath of that mount, and the number of other mounts inside its path. After the service's
+    removal, only these say which part of the volume it has seen.
+    """
+    inner_mount_count: _builtins.int
     def __init__(
         self,
         *,
@@ -269,10 +276,12 @@ class VolumeWriter(_message.Message):
         may_leave_after: _builtins.str = ...,
         target: _builtins.str = ...,
         has_left: _builtins.bool = ...,
+        subpath: _builtins.str = ...,
+        inner_mount_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_left", b"has_left", "may_leave_after", b"may_leave_after", "only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_left", b"has_left", "inner_mount_count", b"inner_mount_count", "may_leave_after", b"may_leave_after", "only_task_id", b"only_task_id", "service_name", b"service_name", "slot", b"slot", "subpath", b"subpath", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

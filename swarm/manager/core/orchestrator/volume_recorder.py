@@ -180,7 +180,7 @@ def _record_path(view: View, task: api.Task, record: api.VolumeRecord) -> None:
     if spec is not None and (is_folder(record.name) or not writer.target):
         for mount in spec.task.container.mounts:
             if posixpath.normpath(mount.source) == record.name and not mount.read_only:
-                records.add_writer(view, record, task, is_certain=True).target = mount.target
+                records.add_writer(view, record, task, mount, is_certain=True)
 
 
 def _record_unused(draft: Draft, task: api.Task, node: api.Node) -> None:

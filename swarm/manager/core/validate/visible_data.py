@@ -29,6 +29,7 @@ from swarm.model.volumes import (
     is_folder,
     is_inside,
     is_local_volume,
+    mounts_inside,
 )
 
 # An error names this many volumes. The next attempt names more.
@@ -175,7 +176,7 @@ class _Data:
     def _stays_at(self, path: str) -> bool:
         before, after = _mount_over(self._old_mounts, path), _mount_over(self._new_mounts, path)
         if after and self._name_of(after) == self.record.name and not (before and before.source):
-            return _is_at(after, path)
+            return _is_at(after, path) and after.volume_subpath == self.writer.subpath
         if before and self._name_of(before) == self.record.name:
             return after is not None and self._locate(after, path) == self._locate(before, path)
         if not self.record.service_id or self._is_renamed:
@@ -218,11 +219,12 @@ class _Data:
 
     def _find_new_inside(self, path: str) -> Iterator[api.Mount]:
         """Yield the new volumes that would cover a part of the data."""
-        for mount in self._new_mounts if self.old else ():
-            target = clean_path(mount.target)
-            before = _mount_over(self._old_mounts, target)
-            was_ours = before is None or is_inside(path, clean_path(before.target))
-            if target != path and is_inside(target, path) and was_ours:
+        inner = mounts_inside(self._new_mounts, path)
+        if not self.old and len(inner) <= self.writer.inner_mount_count:
+            return  # A user may have removed an inner volume, such as a cache, with the service.
+        for mount in inner:
+            before = _mount_over(self._old_mounts, clean_path(mount.target))
+            if before is None or is_inside(path, clean_path(before.target)):
                 yield from filter(self._is_new_volume, [mount])
 
     def _is_new_volume(self, mount: api.Mount) -> bool:
@@ -231,7 +233,7 @@ class _Data:
 
     def _has_data(self, name: str) -> bool:
         """Return True if the volume has data, and the replica hasn't had it at another path."""
-        if not name or name in map(self._name_of, self._old_mounts):
+        if name in ("", self.record.name, *map(self._name_of, self._old_mounts)):
             return False
         return any(self._find_copies(name)) or any(
             self.writer.slot or node.id == self.record.node_id

@@ -28,7 +28,7 @@ from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import data_of, is_desired_running, is_terminal
-from swarm.model.volumes import is_local_volume, writable_sources
+from swarm.model.volumes import clean_path, is_local_volume, mounts_inside, writable_sources
 
 # The search for a group ends here, so that placing one task stays cheap.
 _GROUP_MAX = 100
@@ -192,7 +192,7 @@ def record_assignment(draft: Draft, task: api.Task, sources: Sequence[str], node
     task has started. `sources` are the local volumes that the task's spec names.
     """
     spec = draft.spec(task.service_id, task.revision) or api.ServiceSpec()
-    written = {one.source: one.target for one in spec.task.container.mounts if not one.read_only}
+    written = {one.source: one for one in spec.task.container.mounts if not one.read_only}
     shared = shared_sources(draft, task.service_id)
     for source in sources:
         name = volume_name(draft, task, source, node) if source not in shared else None
@@ -223,14 +223,14 @@ def _claim_copies(draft: Draft, spec: api.ServiceSpec, node: api.Node) -> None:
 
 
 def _record_mount(
-    draft: Draft, task: api.Task, name: str, node: api.Node, written_at: str | None
+    draft: Draft, task: api.Task, name: str, node: api.Node, written: api.Mount | None
 ) -> None:
     old = get_record(draft, name, node.id)
     must_exist = old is not None and old.created and holds_data(old) and not old.abandoned
-    task.volumes.add(name=name, writable=written_at is not None, must_exist=must_exist)
+    task.volumes.add(name=name, writable=written is not None, must_exist=must_exist)
     is_unrecorded = old is None and is_reported(node, name)
     is_abandoned = old is not None and old.abandoned
-    if not task.slot and (is_abandoned or (is_unrecorded and written_at is None)):
+    if not task.slot and (is_abandoned or (is_unrecorded and written is None)):
         return  # A global task neither revives a volume, nor claims one by reading it.
     record = reopen_record(old, name, node)
     if task.slot:
@@ -240,8 +240,8 @@ def _record_mount(
     # An anonymous volume that a spec names must outlive the service that created it.
     record.adopted |= bool(record.service_id)
     anonymous.cancel_expiry(record)
-    if written_at is not None:
-        add_writer(draft, record, task, is_certain=False).target = written_at
+    if written is not None:
+        add_writer(draft, record, task, written, is_certain=False)
     # Write even an unchanged record, so that a concurrent `abandon` or `rm` conflicts with it.
     (draft.create if old is None else draft.replace)(record)
 
@@ -264,8 +264,13 @@ def as_empty(record: api.VolumeRecord) -> api.VolumeRecord:
 
 
 def add_writer(
-    view: View, record: api.VolumeRecord, task: api.Task, *, is_certain: bool
-) -> api.VolumeWriter:
+    view: View,
+    record: api.VolumeRecord,
+    task: api.Task,
+    mount: api.Mount | None = None,
+    *,
+    is_certain: bool,
+) -> None:
     """Make the task's replica the newest writer. `is_certain` is True if the task has started."""
     replica = (task.service_name, task.slot)
     others = [copy_with(w) for w in record.writers if (w.service_name, w.slot) != replica]
@@ -277,11 +282,17 @@ def add_writer(
         others.remove(_choose_spare_writer(view, others))
     del record.writers[:]
     record.writers.extend(others)
-    return record.writers.add(
+    mount = mount or api.Mount()
+    spec = view.spec(task.service_id, task.revision) or api.ServiceSpec()
+    inner = mounts_inside(spec.task.container.mounts, clean_path(mount.target or record.target))
+    record.writers.add(
         service_name=task.service_name,
         slot=task.slot,
         only_task_id=task.id if is_only else "",
         may_leave_after=consent if may_leave else "",
+        target=mount.target,
+        subpath=mount.volume_subpath,
+        inner_mount_count=len(inner),
     )
 
 

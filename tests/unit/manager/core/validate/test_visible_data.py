@@ -77,6 +77,7 @@ def test_hiding_data_is_refused_until_it_is_given_up(before, after) -> None:
         ("data:/d log:/d/log", "data:/d log:/d/log /x"),
         ("data:/x /x/y", "data:/x /x/y /z"),
         ("data:/d", "data:/d /d/tmp"),
+        ("data:/x:one data:/d:two", "data:/x:one data:/d:two log:/y"),
         ("data-1:/d", "data-{{.Task.Slot}}:/d"),
     ],
 )
@@ -478,3 +479,25 @@ def test_older_volume_at_the_path_doesnt_excuse_a_rename() -> None:
     add_rows(cluster, copy_with(older, slot=1))
     old = cluster.store.service_by_name("g_db")
     assert "none of its data" in judge_rename(cluster.store, old, db(name="g_new"))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "name"),
+    [
+        ("", "part:/d/part", "g_db:/d"),
+        ("data:/d", "data:/d part:/d/part", "data"),
+        ("data:/d log:/d/log", "data:/d log:/d/log part:/d/part", "data"),
+        ("/srv:/d", "/srv:/d part:/d/part", "/srv"),
+        ("data:/d", "data:/d:part", "data"),
+        ("data:/d:part", "data:/d", "data"),
+    ],
+)
+def test_no_part_is_hidden_between_down_and_up(before, after, name) -> None:
+    cluster = running(*before.split())
+    cluster.down()
+    with pytest.raises(InvalidRequest, match="none of its data"):
+        cluster.deploy(db(*after.split()))
+    cluster.choose(name, service="g_db")
+    for _ in range(2):
+        cluster.deploy(db(*after.split()))
+        cluster.down()
