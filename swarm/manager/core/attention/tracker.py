@@ -13,7 +13,7 @@ from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes.policy import is_reconfigured
 from swarm.manager.core.volumes.records import find_mounting
 from swarm.model.transfers import has_ended
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 # Some problems begin or end only because time passes, so they are examined again this often.
 _RECHECK_NS = 5 * NS_PER_SECOND
@@ -44,7 +44,10 @@ class ProblemTracker:
         if changes is None:
             self._mark_dirty((api.TABLE_NODE, node.id) for node in store.nodes())
             self._mark_dirty((api.TABLE_SERVICE, service.id) for service in store.services())
-        if changes is None or not 0 <= now_ns - self._rechecked_at_ns < _RECHECK_NS:
+        is_new_hour = now_ns // NS_PER_HOUR != self._rechecked_at_ns // NS_PER_HOUR
+        if is_new_hour and store.rows(api.BackupTarget):
+            self._mark_dirty(_list_services(store))  # A backup becomes overdue without any change.
+        if changes is None or is_new_hour or not 0 <= now_ns - self._rechecked_at_ns < _RECHECK_NS:
             self._rechecked_at_ns = now_ns
             self._mark_dirty([_CLUSTER, *(s for s in self._problems_by_subject if s != _DRILL)])
             rows = (row for row in store.rows(api.Transfer) if row.error or not has_ended(row))

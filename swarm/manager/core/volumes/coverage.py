@@ -40,7 +40,7 @@ def judge_coverage(view: View, record: api.VolumeRecord, now_ns: int) -> api.Cov
     coverage.service_name, coverage.stack = spec.annotations.name, stack_of(spec.annotations.labels)
     coverage.is_excluded = is_excluded(spec)
     if policy is not None:
-        complaints = _list_complaints(view, status, coverage, what, now_ns)
+        complaints = _list_complaints(view, status, policy, coverage, what, now_ns)
         coverage.problem, coverage.is_warning = next(complaints, ("", False))
     elif status.planned_at_ns and not coverage.is_excluded:
         coverage.problem = (
@@ -63,7 +63,7 @@ def judge_state_coverage(view: View, now_ns: int) -> api.Coverage:
     coverage = _judge_status(view, status, policy, now_ns)
     coverage.alias = "the cluster's state"
     if policy is not None:
-        complaints = _list_complaints(view, status, coverage, "cluster's state", now_ns)
+        complaints = _list_complaints(view, status, policy, coverage, "cluster's state", now_ns)
         coverage.problem, coverage.is_warning = next(complaints, ("", False))
     return coverage
 
@@ -116,10 +116,15 @@ def _is_recent(taken_at_ns: int, schedule: str, now_ns: int) -> bool:
 
 
 def _list_complaints(
-    view: View, status: api.BackupStatus, coverage: api.Coverage, what: str, now_ns: int
+    view: View,
+    status: api.BackupStatus,
+    policy: Policy,
+    coverage: api.Coverage,
+    what: str,
+    now_ns: int,
 ) -> Iterator[_Complaint]:
     """Yield the reasons why data isn't backed up as planned, worst first."""
-    name = coverage.planned_target
+    name = policy.target_name
     target = view.get_by_name(api.BackupTarget, name)
     if target is None:
         remedy = "Add it with `swarmctl backup-target add`."
@@ -128,8 +133,8 @@ def _list_complaints(
     if target.node_id and view.node(target.node_id) is None:
         remedy = f"Run `swarmctl backup-target rm {name}`, and add another target."
         yield f"The {what} has no backup, because the node of {name} was removed. {remedy}", False
+    has = describe_backup(status if coverage.last_target else api.BackupStatus(), now_ns)
     if status.error:
-        has = describe_backup(status if coverage.last_target else api.BackupStatus(), now_ns)
         yield f"The backup of the {what} failed. {status.error.rstrip('.')}. It has {has}.", False
     if status.damage:
         remedy = "The next backup checks all data in the repository."
@@ -138,5 +143,10 @@ def _list_complaints(
         reason = f"the target {name} is on the same node"
         remedy = f"Run `swarmctl volume move {coverage.alias}`."
         yield f"The {what} can't be backed up, because {reason}. {remedy}", True
+    is_scheduled = policy.schedule and status.planned_at_ns and not view.is_rehearsal
+    since_ns = max(status.planned_at_ns, status.last.taken_at_ns)
+    if is_scheduled and not _is_recent(since_ns, policy.schedule, now_ns):
+        command = f"volume backup {coverage.alias}" if coverage.name else "cluster backup"
+        yield f"The backup of the {what} is overdue. It has {has}. Run `swarmctl {command}`.", True
     if status.warning:
         yield f"The {what} was backed up, with a warning: {status.warning}", True

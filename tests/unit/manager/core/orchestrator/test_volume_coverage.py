@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import (
     judge_coverage,
@@ -294,3 +295,18 @@ def test_writer_of_an_images_volume_outranks_its_reader(cluster) -> None:
     start(cluster, "db", labelled(cluster.spec(), STACK_LABEL, "shop"))
     start(cluster, "audit", mounting(cluster, f"{ANONYMOUS}:ro"))
     assert list_groups(cluster, "shop") == [[ANONYMOUS]]
+
+
+@pytest.mark.parametrize(
+    ("schedule", "hours", "is_overdue"),
+    [("@daily", 47, False), ("@daily", 49, True), ("@weekly", 49, False), ("manual", 999, False)],
+)
+def test_overdue_backup_becomes_a_problem(cluster, schedule, hours, is_overdue) -> None:
+    add_target(cluster, schedule=schedule)
+    start(cluster, "db", named(with_volume(cluster)))
+    tracker = ProblemTracker()
+    for now_ns in (cluster.now_ns, cluster.now_ns + hours * NS_PER_HOUR):
+        list(tracker.refresh(cluster.store, now_ns))
+    names = [one.name for one in tracker.list_problems() if "is overdue" in one.text]
+    assert names == (["cluster", "db"] if is_overdue else [])
+    assert not judge(cluster, planned_at_ns=1).problem
