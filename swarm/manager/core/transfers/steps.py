@@ -18,11 +18,12 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import is_current, target_of_last
 from swarm.manager.core.volumes.groups import (
     Group,
+    find_lead_writer,
     find_mount,
     find_users,
     group_of,
 )
-from swarm.manager.core.volumes.policy import policy_of
+from swarm.manager.core.volumes.policy import is_excluded, policy_of
 from swarm.model import settings
 from swarm.model.stacks import anonymous_volume_labels
 from swarm.model.transfers import find_result, gate_report_id, has_ended, is_copy
@@ -201,7 +202,7 @@ class _Steps:
             repository=repository,
             series=transfer.backup.series,
             keep=self._keep_in(target, spec) if replica is not None else {},
-            max_pause_ns=settings.SNAPSHOT_MAX_PAUSE.value_in(spec),
+            max_pause_ns=settings.SNAPSHOT_MAX_PAUSE.value_in(spec) or self._writers_pause_ns,
             before=settings.SNAPSHOT_BEFORE.value_in(spec),
             after=settings.SNAPSHOT_AFTER.value_in(spec),
             task_id=next(task_ids, ""),
@@ -211,6 +212,18 @@ class _Steps:
             whole_set_id=self._statuses[0].whole_set_id,
             gate=transfer.gate if transfer.HasField("gate") else None,
         )
+
+    @property
+    def _writers_pause_ns(self) -> int:
+        """The longest pause that the volumes' own services allow.
+
+        A service with photos needs no pause, but a database in the same group does.
+        """
+        view, transfer = self.view, self.transfer
+        rows = (records.get_record(view, name, transfer.node_id) for name in transfer.volumes)
+        specs = (find_lead_writer(view, row) for row in rows if row is not None)
+        wanted = (spec for spec in specs if spec is not None and not is_excluded(spec))
+        return max(map(settings.SNAPSHOT_MAX_PAUSE.value_in, wanted), default=0)
 
     def _back_up_state(
         self, target: api.BackupTarget, repository: api.Repository

@@ -8,7 +8,7 @@ from swarm.manager.core.validate import objects, transfers
 from swarm.manager.core.validate.stack_backups import list_sets
 from swarm.model.messages import copy_with
 from swarm.model.project_files import PATH_LABEL
-from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
+from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SNAPSHOT_MAX_PAUSE
 from tests.support.data_cluster import db
 from tests.support.placement import labelled
 from tests.support.volume_records import add_rows, record
@@ -269,3 +269,16 @@ def test_volume_of_another_slot_isnt_the_services_data(blog) -> None:
     skip_hours(blog, 1)
     assert list_started(blog) == ["_cluster"]
     assert not blog.record("g_2").backup.planned_at_ns
+
+
+@pytest.mark.parametrize(
+    ("mounts", "is_paused"), [(["g_data:/d", "g_x:/x"], True), (["g_x:/d"], False)]
+)
+def test_service_waives_the_pause_only_for_its_own_volumes(blog, mounts, is_paused) -> None:
+    photos = labelled(db("g_x:/d", name="g_photos"), SNAPSHOT_MAX_PAUSE.label, "0")
+    blog.down()
+    blog.deploy(db(*mounts, name="g_other"), photos)
+    begin(blog, "backup", "g_x")
+    blog.work(skip=has_action("back_up"))
+    ((_, step),) = blog.list_steps()
+    assert bool(step.back_up.max_pause_ns) == is_paused
