@@ -19,7 +19,12 @@ from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.coverage import judge_service_coverage, judge_state_coverage
 from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.core.volumes.holds import transfers_of
-from swarm.manager.core.volumes.policy import default_target, labelled_target, target_name_of
+from swarm.manager.core.volumes.policy import (
+    default_target,
+    group_labels,
+    labelled_target,
+    target_name_of,
+)
 from swarm.model import features
 from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition, was_shut_down
@@ -297,6 +302,16 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
     if is_labelled and not has_data and view.running_tasks(service.id):
         text = "Nothing is backed up, because this service writes to no volume on its node's disk"
         yield _warning("backup", text, SERVICE_PATIENCE_NS)
+    labels = group_labels(view.current_spec(service.id))
+    for data in (one for one in judged if labels and one.planned_target):
+        lead = group_of(view, [data.name], data.node_id).lead
+        if lead is not None and (ignored := labels - group_labels(lead.spec)):
+            text = (
+                f"The label {min(ignored)[0]} has no effect, because {data.alias} is backed up "
+                f"with the labels of {lead.service.name}. Keep the backup labels on one of the two "
+                "services."
+            )
+            yield _warning("backup", text, SERVICE_PATIENCE_NS)
 
 
 def _examine_state_backups(view: View, now_ns: int) -> Iterator[api.Problem]:

@@ -16,11 +16,14 @@ from swarm.model.settings import (
     BACKUP_SCHEDULE,
     NO_BACKUP,
     SHARED_VOLUMES,
+    SNAPSHOT_AFTER,
+    SNAPSHOT_BEFORE,
 )
 from swarm.model.volumes import is_inside, writable_sources
 
 # Services mount these paths to reach the machine, and keep no data there.
 _SYSTEM_FOLDERS = ("/dev", "/proc", "/sys", "/run", "/var/run", "/etc")
+_GROUP_SETTINGS = (BACKUP, BACKUP_SCHEDULE, BACKUP_KEEP, SNAPSHOT_BEFORE, SNAPSHOT_AFTER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +83,12 @@ def rank_spec(spec: api.ServiceSpec) -> tuple[bool, ...]:
     has_settings = any(key.startswith(("swarm.backup.", "swarm.snapshot.")) for key in labels)
     only_reads = bool(mounts) and all(mount.read_only for mount in mounts)
     return not labelled_target(spec), is_excluded(spec), not has_settings, only_reads
+
+
+def group_labels(spec: api.ServiceSpec) -> set[tuple[str, str]]:
+    """Return the labels and values that count only if the service leads its group."""
+    labels, settings = spec.annotations.labels, () if is_excluded(spec) else _GROUP_SETTINGS
+    return {(one.label, labels[one.label]) for one in settings if one.label in labels}
 
 
 def written_folders(spec: api.ServiceSpec) -> list[str]:

@@ -8,7 +8,7 @@ from swarm.manager.core.validate import objects, transfers
 from swarm.manager.core.validate.stack_backups import list_sets
 from swarm.model.messages import copy_with
 from swarm.model.project_files import PATH_LABEL
-from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SNAPSHOT_MAX_PAUSE
+from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
 from tests.support.data_cluster import db
 from tests.support.placement import labelled
 from tests.support.volume_records import add_rows, record
@@ -16,6 +16,7 @@ from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
 from tests.unit.manager.core.orchestrator.test_transfers import (
     add_target,
     begin,
+    list_problems,
     row_of,
     skip_hours,
 )
@@ -282,3 +283,19 @@ def test_service_waives_the_pause_only_for_its_own_volumes(blog, mounts, is_paus
     blog.work(skip=has_action("back_up"))
     ((_, step),) = blog.list_steps()
     assert bool(step.back_up.max_pause_ns) == is_paused
+
+
+@pytest.mark.parametrize(
+    ("label", "value", "is_ignored"),
+    [
+        (BACKUP_SCHEDULE.label, "@hourly", True),
+        (SNAPSHOT_BEFORE.label, "sync", True),
+        (BACKUP_SCHEDULE.label, "@weekly", False),
+        (BACKUP.label, "none", False),
+    ],
+)
+def test_label_that_another_service_overrules_is_a_problem(blog, label, value, is_ignored) -> None:
+    admin = labelled(db("g_data:/d", name="g_admin"), BACKUP_SCHEDULE.label, "@weekly")
+    blog.deploy(labelled(db("g_data:/d"), label, value), admin)
+    found = [label in text and "g_admin" in text for text in list_problems(blog)]
+    assert found == [True] * is_ignored
