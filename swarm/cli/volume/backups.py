@@ -116,7 +116,13 @@ def backups(
     if not (name or origin):
         raise CliError("Name a volume, or a repository with --from TARGET/SERVICE.", EXIT_USAGE)
     request = api.ListBackupsRequest(volume=name or "", node=node or "", origin=origin or "")
-    rows = map(_to_row, reversed(session.client.volumes.list_backups(request).backups))
+    found = session.client.volumes.list_backups(request).backups
+    if not found and "/" in request.origin:
+        raise CliError(
+            f"{origin} has no backups{f' of {name}' if name else ''}. Name a service that is or "
+            "was backed up to this target."
+        )
+    rows = map(_to_row, reversed(found))
     print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
 
 

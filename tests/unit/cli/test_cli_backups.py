@@ -98,6 +98,12 @@ def test_stack_backups_are_listed_newest_first(answers, manager, swarmctl):
     assert shown.out == "new incomplete\nold whole\n"
 
 
+def test_listing_a_mistyped_repository_fails(answers, manager, swarmctl):
+    shown = swarmctl("volume", "backups", "--from", "offsite/typo")
+    assert (shown.code, "offsite/typo has no backups" in shown.err) == (1, True)
+    assert swarmctl("volume", "backups", "--from", "offsite", "data").code == 0
+
+
 def test_stack_restore_says_everything_before_it_asks(answers, manager, swarmctl):
     answers.set_parts(
         restore_of("db", warning="Doubt."),
