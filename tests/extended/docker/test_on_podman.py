@@ -17,7 +17,7 @@ from tests.integration.test_runtime_networks import (
     test_host_shares_the_network_and_none_has_loopback,
     test_task_prepared_before_a_restart_gets_its_links,
 )
-from tests.support.leftovers import mounts_of
+from tests.support.leftovers import mounts_of, processes_of
 from tests.support.needs import OCI, needs, require
 from tests.support.waiting import until
 
@@ -56,6 +56,8 @@ def podman() -> Iterator[Path]:
                 yield folder / "sock"
             finally:
                 process.terminate()
+        # The clean-up after a container's exit hangs if its folder is deleted meanwhile.
+        until(lambda: not processes_of(folder))
         # Podman sometimes leaves the /dev/shm of a removed container mounted.
         for mount in mounts_of(folder):
             subprocess.run(["umount", mount.split()[4]], check=False)
@@ -65,3 +67,14 @@ async def test_subpath_is_refused(node: Node) -> None:
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/v", volume_subpath="a")
     with pytest.raises(RuntimeRefused, match="Podman's Docker API can't mount a subpath"):
         await node.runtime.prepare(sh("part", "true", mounts=[mount]))
+
+
+async def test_new_volume_gets_its_options_and_labels(node: Node, tmp_path: Path) -> None:
+    (folder := tmp_path / "disk").mkdir()
+    mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="bound", target="/v")
+    mount.volume_options.update(type="none", o="bind", device=str(folder))
+    mount.volume_labels["tier"] = "db"
+    for name in ("first", "second"):
+        await node.run_task(sh(name, f"touch /v/{name}", mounts=[mount]))
+        assert (folder / name).exists()
+    assert [dict(one.labels) for one in await node.runtime.volumes.list()] == [{"tier": "db"}]

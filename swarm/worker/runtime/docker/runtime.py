@@ -232,6 +232,7 @@ class DockerRuntime(port.Runtime):
                 lock = self._lock_by_volume.setdefault(name, asyncio.Lock())
                 await locked.enter_async_context(lock)
             await self.volumes.check_options(run)
+            await self.volumes.create_on_podman(mounts)
             await self.volumes.renew_moved(volume_names(mounts))
             try:
                 config = await self._build_config(run, files, image)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any, cast
 
@@ -17,6 +17,7 @@ from swarm.worker.runtime.docker.contents import request_engine
 from swarm.worker.runtime.docker.errors import describe_error, engine_errors, raise_for_status
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.docker.outside_writers import is_outside, match_writers
+from swarm.worker.runtime.docker.podman import is_podman
 from swarm.worker.runtime.mounts import check_inherits_nothing, is_on_local_disk, volume_names
 from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import Volumes, node_volume
@@ -160,6 +161,19 @@ class DockerVolumes(Volumes):
             driver = {} if shown["Driver"] == "local" else {"driver": shown["Driver"]}
             for mount in (mount for mount in mounts if mount.source == shown["Name"]):
                 check_inherits_nothing(run, mount, {**(shown.get("Options") or {}), **driver})
+
+    async def create_on_podman(self, mounts: Iterable[api.Mount]) -> None:
+        """Create missing volumes, because Podman ignores a mount's driver, options and labels."""
+        named = [*filter(is_named_volume, mounts)]
+        for mount in named if named and await is_podman(self._docker) else ():
+            config = {
+                "Name": mount.source,
+                "Driver": mount.volume_driver or "local",
+                "DriverOpts": dict(mount.volume_options),
+                "Labels": {**mount.volume_labels, CLUSTER_LABEL: self._cluster_id},
+            }
+            # An existing volume stays as it is.
+            await self._docker.volumes.create(config)  # pyright: ignore[reportUnknownMemberType]
 
     async def renew_moved(self, names: Collection[str]) -> None:
         """Give volumes that have moved to another node an empty folder, so that tasks can start."""
