@@ -37,6 +37,14 @@ def test_stack_is_up_only_if_its_services_can_answer(open_dashboard, tmp_path):
     real.deploy("weakened", service("weakened_web", "sickens:999", 2))
     exited = service("exited_web", "exits", port=8080, restart=NEVER)
     real.deploy("exited", service("exited_db"), exited)
+    crashed = service("limping_mail", "crashes", restart=NEVER)
+    real.deploy("limping", service("limping_web", port=8082), crashed)
+    real.deploy("stopped", service("stopped_db"), service("stopped_web", replicas=0, port=8083))
+    nightly = service("nightly_report", "exits", restart=NEVER)
+    nightly.replicated_job.max_concurrent = nightly.replicated_job.total_completions = 1
+    nightly.ClearField("update")
+    nightly.annotations.labels["swarm.schedule"] = "0 3 * * *"
+    real.deploy("nightly", nightly)
     real.deploy("finished", service("finished_script", "exits", restart=NEVER))
     nowhere = {"constraints": ["node.hostname==none"]}
     real.deploy("nowhere", service("nowhere_proxy", replicas=None, port=8081, placement=nowhere))
@@ -50,7 +58,10 @@ def test_stack_is_up_only_if_its_services_can_answer(open_dashboard, tmp_path):
         "migrating": "Starting",
         "unhealthy": "Down",
         "weakened": "Up",
-        "exited": "Partly down",
+        "exited": "Down",
+        "limping": "Partly down",
+        "stopped": "Partly idle",
+        "nightly": "Scheduled",
         "finished": "Idle",
         "nowhere": "Down",
     }

@@ -4,6 +4,7 @@ import { compareText, count, listWords } from "./format.js";
 import { healthOfService, RANK } from "./health.js";
 import {
   cluster,
+  hasAddress,
   isRunning,
   pathOfService,
   pathOfStack,
@@ -52,14 +53,21 @@ export function statusOf(/** @type {Service[]} */ services) {
   const running = services.reduce((sum, one) => sum + healthOfService(one).running, 0);
   const text = unwell.length
     ? `${listWords(clauses, SERVICES_NAMED)}.`
-    : `${count(running, "task")} ${running === 1 ? "is" : "are"} running.`;
+    : (!running && services.length === 1 && services[0].schedule) ||
+      `${count(running, "task")} ${running === 1 ? "is" : "are"} running.`;
   // A service that waits for a broken one won't start by itself.
   const isBad = (service) => healthOfService(service).level === "bad";
+  // Visitors reach only the services with an address. A database that runs is of no use to them.
+  const servers = services.filter(hasAddress);
+  const answers = (servers.length ? servers : lasting).some((one) => healthOfService(one).serves);
   if (down.some((one) => isBad(one) || (one.isHeld && services.some(isBad))))
-    return { level: "bad", word: down.length < lasting.length ? "Partly down" : "Down", text };
+    return { level: "bad", word: answers ? "Partly down" : "Down", text };
   if (down.length) return { level: "busy", word: "Starting", text };
-  const level = unwell.length ? "busy" : lasting.length ? "good" : "ended";
-  return { level, word: lasting.length ? "Up" : running ? "Working" : "Idle", text };
+  const isScheduled = services.some((one) => one.job?.nextAt);
+  const isFine = lasting.length || servers.length ? answers : isScheduled;
+  const level = unwell.length ? "busy" : isFine ? "good" : "ended";
+  if (lasting.length) return { level, word: answers ? "Up" : "Partly idle", text };
+  return { level, word: running ? "Working" : isFine ? "Scheduled" : "Idle", text };
 }
 
 function describeState(/** @type {Service} */ service, isDown) {

@@ -3,6 +3,7 @@
 import { ago, compareText, count, duration, sentence } from "./format.js";
 import {
   cluster,
+  hasAddress,
   hasFailed,
   isDesired,
   isDown,
@@ -71,7 +72,7 @@ function examineService(service) {
   const problems = problemsBySubject.get(service.id) ?? [];
   const worst = problems.find((problem) => !problem.isWarning);
   // A service with an address is never meant to end. Others may do some work and exit.
-  const isServer = !spec.isContainer && service.ports.length + spec.urls.length > 0;
+  const isServer = !spec.isContainer && hasAddress(service);
   const hasEnded =
     !wanted.length &&
     !isStranded &&

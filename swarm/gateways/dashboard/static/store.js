@@ -131,6 +131,9 @@ export const countTasksOfNode = (id) => liveTasksByNode.get(id)?.size ?? 0;
 /** @param {Service} service */
 export const specOfService = (service) => specOf(service.id, service.revision);
 
+export const hasAddress = (/** @type {Service} */ service) =>
+  service.ports.length + specOfService(service).urls.length > 0;
+
 const specOf = (serviceId, revision) => specByRevision.get(`${serviceId}.${revision}`) ?? NO_SPEC;
 
 /** Return the stored revisions of all services. */

@@ -21,8 +21,8 @@ export const SERVICE_COLUMNS = [
     title: "Tasks",
     width: "8%",
     value: (row) => row.health.running,
-    cell: ({ health }) =>
-      html`<${Badge} level=${health.level}>${health.shouldRun || health.running ? `${health.running}/${health.desired}` : "none"}<//>`,
+    cell: ({ health, service }) =>
+      html`<${Badge} level=${health.level}>${health.shouldRun || health.running ? `${health.running}/${health.desired}` : service.job ? "job" : "none"}<//>`,
   },
   {
     title: "State",
