@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -110,7 +111,12 @@ def _format_value(path: tuple[str, ...], value: object) -> str | None:
     words = _FORMATTERS.get(path[-1])
     if words is not None and isinstance(value, int):
         return words(value)
-    return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+    if isinstance(value, dict):
+        fields = diff_specs({}, cast("Json", value))
+        return ",".join(f"{field.path}={field.new}" for field in fields)
+    if items := _as_list(value):
+        return shlex.join(_format_value(path, item) or "" for item in items)
+    return value if isinstance(value, str) else json.dumps(value)
 
 
 def is_sent_file(change: api.StackChange) -> bool:

@@ -153,3 +153,12 @@ def test_author_names_the_person_behind_root(
         monkeypatch.setenv(name, environment.get(name, ""))
     assert swarmctl("-H", start().host, "stack", "ls").code == 0
     assert describe_author("root", claimed[0]) == author
+
+
+def test_differences_show_objects_and_lists_without_json():
+    old = {"Args": ["a b", "-c"]}
+    new = {"Args": ["-c", "a b"], "Mounts": [{"Target": "/d", "Options": {"NoCopy": True}}]}
+    assert list(map(str, diff_specs(old, new))) == [
+        "~ Args: 'a b' -c -> -c 'a b'",
+        "+ Mounts: Options.NoCopy=true,Target=/d",
+    ]
