@@ -9,8 +9,11 @@ from playwright.sync_api import expect
 from swarm import api
 from tests.support.made_up_cluster import MadeUpCluster
 from tests.support.programs_cluster import NEVER, ProgramsCluster, service
+from tests.support.waiting import until
 
 MARKUP = '<img src=x onerror="document.body.remove()">'
+RECORD_MAP_TEXTS = """window.drawn = new Set();
+CanvasRenderingContext2D.prototype.fillText = (text) => drawn.add(text);"""
 
 
 def test_markup_in_names_and_errors_is_shown_as_text(open_dashboard, tmp_path):
@@ -95,6 +98,15 @@ def test_page_stops_saying_that_a_silent_manager_is_up(open_dashboard, tmp_path)
             expect(page.get_by_role("main")).to_contain_text("Your only manager is up.")
             manager.close()
             expect(page.get_by_role("main")).to_contain_text("The last report from a manager is")
+
+
+@pytest.mark.parametrize("name", ["blog_wordpress_", "documents_paperless_webserver_and_its_"])
+def test_map_shows_long_names_in_full(open_dashboard, tmp_path, name):
+    made_up = MadeUpCluster(nodes=3, tasks=20, changes_per_s=0, text=name)
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        page.add_init_script(RECORD_MAP_TEXTS)
+        page.reload()
+        until(lambda: f"{name}app-0.20" in page.evaluate("[...drawn]"), saying="the whole name")
 
 
 def test_thousand_nodes_can_be_pointed_at_and_listed(open_dashboard, tmp_path):

@@ -14,8 +14,10 @@ import { compareText } from "../format.js";
 // With more nodes than this, their cards wouldn't fit on a few screens, so each is a small cell.
 export const CARDS_MAX = 60;
 const CARD_WIDTH_MIN = 250;
+const NAMED_TASKS_MAX = 24;
 const HEADING_HEIGHT = 28;
 export const CARD_PADDING = 12;
+export const TASK_PADDING = 6;
 const CARD_HEAD = 40;
 export const CARD_FOOT = 54;
 
@@ -24,11 +26,12 @@ export const CARD_FOOT = 54;
  * @param {string} label Nodes are grouped by this label, or by role if it is "".
  * @param {number} width
  * @param {number} mostTasks The largest number of tasks on one node.
+ * @param {number} nameWidth The width of the longest name of a task.
  * @returns {Layout}
  */
-export function layOut(nodes, label, width, mostTasks) {
+export function layOut(nodes, label, width, mostTasks, nameWidth) {
   const isCards = nodes.length <= CARDS_MAX;
-  const { grid, gap, ...size } = isCards ? measureCard(width, mostTasks) : measureCell(mostTasks);
+  const { grid, gap, ...size } = isCards ? measureCard(width, mostTasks, nameWidth) : measureCell(mostTasks);
   const columns = Math.max(1, Math.floor((width + gap) / (size.width + gap)));
   const boxes = [],
     headings = [];
@@ -86,14 +89,19 @@ function groupNodes(nodes, label) {
 }
 
 // Boxes grow in a few large steps, so that the map rarely jumps.
-function measureCard(mapWidth, mostTasks) {
+function measureCard(mapWidth, mostTasks, nameWidth) {
   const gap = 12;
-  const perRow = Math.max(1, Math.floor((mapWidth + gap) / (CARD_WIDTH_MIN + gap)));
+  const taskWidth = mostTasks <= NAMED_TASKS_MAX ? Math.ceil(nameWidth) + 2 * TASK_PADDING : 0;
+  const widthMin = Math.max(CARD_WIDTH_MIN, taskWidth + 2 * CARD_PADDING);
+  const perRow = Math.max(1, Math.floor((mapWidth + gap) / (widthMin + gap)));
   const width = Math.floor((mapWidth + gap) / perRow) - gap;
   const inner = width - 2 * CARD_PADDING;
-  const namedRows = [2, 3, 5, 8, 12].find((rows) => mostTasks <= 2 * rows);
+  const columns = 2 * taskWidth + 4 <= inner ? 2 : 1;
+  const namedRows = taskWidth
+    ? [2, 3, 5, 8, 12, 16, NAMED_TASKS_MAX].find((rows) => mostTasks <= columns * rows)
+    : undefined;
   const task = namedRows
-    ? { width: (inner - 4) / 2, height: 22, gap: 4, columns: 2 }
+    ? { width: (inner + 4) / columns - 4, height: 22, gap: 4, columns }
     : { width: 10, height: 10, gap: 2, columns: Math.floor((inner + 2) / 12) };
   const rows = namedRows ?? (mostTasks <= 6 * task.columns ? 6 : 16);
   const grid = {

@@ -4,7 +4,15 @@
 import { matches, pairs } from "../format.js";
 import { describeNode, healthOfNode, stateOfTask } from "../health.js";
 import { cluster, countTasksOfNode, nameOfTask, tasksOfNode } from "../store.js";
-import { CARD_FOOT, CARD_PADDING, contains, layOut, placeTask } from "./map-layout.js";
+import {
+  CARD_FOOT,
+  CARD_PADDING,
+  CARDS_MAX,
+  contains,
+  layOut,
+  placeTask,
+  TASK_PADDING,
+} from "./map-layout.js";
 
 /**
  * @typedef {import("./map-layout.js").Box} Box
@@ -15,6 +23,7 @@ import { CARD_FOOT, CARD_PADDING, contains, layOut, placeTask } from "./map-layo
 const TRAVEL_MS = 1100;
 // Nobody can follow more travelling tasks than this, and each one costs time in every frame.
 const TRAVELLERS_MAX = 40;
+const TASK_FONT = "500 12px";
 const DIMMED = 0.18;
 // A bar has a state's colour only if its resource is about to run out.
 const NEARLY_FULL = 0.9;
@@ -31,7 +40,7 @@ const COLOURS = [
 const prefersStillness = matchMedia("(prefers-reduced-motion: reduce)");
 
 export class MapPainter {
-  layout = layOut([], "", 0, 0);
+  layout = layOut([], "", 0, 0, 0);
   #options = { label: "", filter: "", width: 0, usage: new Map() };
   /** @type {Map<string, Box>} */ #boxByNode = new Map();
   /** @type {Set<string>} */ #dirtyNodeIds = new Set();
@@ -40,6 +49,8 @@ export class MapPainter {
   /** @type {Record<string, string>} */ #colours = {};
   #font = "";
   #mostTasks = 0;
+  // This never shrinks, so that a job with a long name doesn't rearrange the map at each run.
+  #nameWidth = 0;
   #needsLayout = true;
   #frame = 0;
 
@@ -62,6 +73,7 @@ export class MapPainter {
       this.#dirtyNodeIds.add(id);
       const tasks = countTasksOfNode(id);
       this.#needsLayout ||= tasks > this.layout.grid.capacity && tasks > this.#mostTasks;
+      this.#needsLayout ||= this.layout.grid.hasNames && this.#measureNames(id) > this.#nameWidth;
     }
     this.#needsLayout ||= change.hasNewNodes;
     for (const { task, fromNodeId } of prefersStillness.matches || document.hidden ? [] : change.moves) {
@@ -98,16 +110,24 @@ export class MapPainter {
     });
   }
 
+  /** Return the width of the longest name among a node's tasks. */
+  #measureNames(nodeId) {
+    this.nodesPen.font = `${TASK_FONT} ${this.#font}`;
+    return Math.max(0, ...tasksOfNode(nodeId).map((task) => this.nodesPen.measureText(labelOf(task)).width));
+  }
+
   #layOutAgain() {
-    const nodes = [...cluster.nodes.values()];
-    this.#mostTasks = Math.max(0, ...nodes.map((node) => countTasksOfNode(node.id)));
-    this.layout = layOut(nodes, this.#options.label, this.#options.width, this.#mostTasks);
-    this.#boxByNode = new Map(this.layout.boxes.map((box) => [box.nodeId, box]));
-    this.#dirtyNodeIds = new Set(this.#boxByNode.keys());
-    this.#needsLayout = false;
     const style = getComputedStyle(this.nodesPen.canvas);
     this.#colours = Object.fromEntries(COLOURS.map((name) => [name, style.getPropertyValue(`--${name}`)]));
     this.#font = style.fontFamily;
+    const nodes = [...cluster.nodes.values()];
+    this.#mostTasks = Math.max(0, ...nodes.map((node) => countTasksOfNode(node.id)));
+    if (nodes.length <= CARDS_MAX)
+      this.#nameWidth = Math.max(this.#nameWidth, ...nodes.map((node) => this.#measureNames(node.id)));
+    this.layout = layOut(nodes, this.#options.label, this.#options.width, this.#mostTasks, this.#nameWidth);
+    this.#boxByNode = new Map(this.layout.boxes.map((box) => [box.nodeId, box]));
+    this.#dirtyNodeIds = new Set(this.#boxByNode.keys());
+    this.#needsLayout = false;
     for (const pen of [this.nodesPen, this.travellersPen]) {
       pen.canvas.width = this.layout.width * devicePixelRatio;
       pen.canvas.height = this.layout.height * devicePixelRatio;
@@ -196,9 +216,8 @@ export class MapPainter {
     tracePath(pen, area, 6, 0.5);
     pen.fill();
     pen.stroke();
-    const text = { ...area, x: area.x + 7, width: area.width - 12 };
-    const name = task.slot ? nameOfTask(task) : (cluster.services.get(task.serviceId)?.name ?? "");
-    this.#write(pen, name, text, "500 12px", this.#colours.text);
+    const text = { ...area, x: area.x + TASK_PADDING, width: area.width - 2 * TASK_PADDING };
+    this.#write(pen, labelOf(task), text, TASK_FONT, this.#colours.text);
   }
 
   #drawTravellers() {
@@ -252,6 +271,9 @@ export class MapPainter {
     return pen.measureText(shown).width;
   }
 }
+
+const labelOf = (/** @type {Task} */ task) =>
+  task.slot ? nameOfTask(task) : (cluster.services.get(task.serviceId)?.name ?? "");
 
 function tracePath(pen, { x, y, width, height }, radius, inset = 0) {
   pen.beginPath();
