@@ -90,6 +90,19 @@ def test_page_loads_again_if_a_file_is_dropped(open_dashboard, tmp_path, file):
         expect(page.get_by_role("link", name="node-1")).to_be_visible()
 
 
+@pytest.mark.parametrize("slow", ["/static/store.js", "/session*"])
+def test_page_says_that_it_is_loading(open_dashboard, tmp_path, slow):
+    made_up, held = MadeUpCluster(nodes=2, tasks=20, changes_per_s=0), []
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        page.route(slow, lambda route: held.append(route))
+        page.goto("/nodes", wait_until="commit")
+        until(lambda: page.get_by_text("Loading…").is_visible() and held, saying="a waiting page")
+        expect(page.get_by_text("Loading…")).to_be_visible()
+        held[0].continue_()
+        expect(page.get_by_role("link", name="node-1")).to_be_visible()
+        expect(page.get_by_text("Loading…")).to_have_count(0)
+
+
 def test_page_stops_saying_that_a_silent_manager_is_up(open_dashboard, tmp_path):
     with ExitStack() as manager:
         made_up = MadeUpCluster(nodes=2, tasks=20, changes_per_s=0)

@@ -20,7 +20,7 @@ import { StackPage } from "./pages/stack.js";
 import { StacksPage } from "./pages/stacks.js";
 import { UsersPage } from "./pages/users.js";
 import { VolumesPage } from "./pages/volumes.js";
-import { NotFound } from "./parts/basics.js";
+import { Loading, NotFound } from "./parts/basics.js";
 import { logOut } from "./socket.js";
 import { canDeploy, cluster, isAdmin, start } from "./store.js";
 
@@ -67,7 +67,7 @@ function App() {
       <div role="status">
         ${cluster.problem && html`<p class="notice">${cluster.problem} ${cluster.nodes.size > 0 && "You see the last known state."}</p>`}
       </div>
-      ${canShowPage && html`<${Page} key=${location.href} name=${name} />`}
+      ${canShowPage ? html`<${Page} key=${location.href} name=${name} />` : html`<${Loading} />`}
     </main>
   `;
 }
@@ -127,4 +127,5 @@ addEventListener("click", (event) => {
 });
 
 start();
+document.body.replaceChildren();
 render(html`<${App} />`, document.body);

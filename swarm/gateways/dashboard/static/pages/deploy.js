@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { html, navigate } from "../hooks.js";
-import { Notices } from "../parts/basics.js";
+import { Loading, Notices } from "../parts/basics.js";
 import { PlanDialog } from "../parts/plan.js";
 import { ask } from "../socket.js";
 import { pathOfStack } from "../store.js";
@@ -41,6 +41,7 @@ export function EditStackPage({ name }) {
   return html`
     <h1>Edit <a href=${pathOfStack(name)}>${name}</a></h1>
     <${Notices} texts=${[error]} />
+    ${!text && !error && html`<${Loading} />`}
     ${
       text &&
       html`<${Editor} label="Definition" initial=${text} change=${{ kind: "edit", name, loadedText: text }}>

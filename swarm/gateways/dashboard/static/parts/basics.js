@@ -140,6 +140,8 @@ function hideDigests(differences) {
   });
 }
 
+export const Loading = () => html`<p class="quiet">Loading…</p>`;
+
 export const NotFound = ({ name = "" }) => html`
   <h1>Not found</h1>
   <p>${name ? `"${name}" doesn't exist, or was removed.` : "This page doesn't exist."} <a href="/">Go to the overview.</a></p>

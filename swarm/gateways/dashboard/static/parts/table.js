@@ -3,7 +3,7 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { bytes, compareText, cores, matches } from "../format.js";
 import { html } from "../hooks.js";
-import { Filter, Notices } from "./basics.js";
+import { Filter, Loading, Notices } from "./basics.js";
 import { MEASURED_MAX, useUsage } from "./usage.js";
 
 const ROWS_PER_PAGE = 50;
@@ -30,6 +30,7 @@ export function TablePage({ label, columns, rows, notices = [], children, ...oth
       <${Filter} label="Filter" value=${filter} onInput=${setFilter} />
     </div>
     <${Notices} texts=${notices} />
+    ${!found && !notices.some(Boolean) && html`<${Loading} />`}
     ${found && html`<${Table} label=${label} columns=${columns} rows=${found} ...${others} empty=${filter ? "Nothing matches." : others.empty} />`}
   `;
 }
