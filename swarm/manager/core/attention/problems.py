@@ -11,6 +11,8 @@ from swarm.manager.core.criteria import criteria_of, is_global_without_tasks
 from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.root_rotation import find_awaited
+from swarm.manager.core.scheduler.explain import explain_counts
+from swarm.manager.core.scheduler.filters import Reason
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_writing_service
@@ -434,13 +436,16 @@ def _describe_broken(view: View, replica: Replica) -> api.Problem:
 def _describe_unplaced(
     view: View, service: api.Service, waiting: Sequence[api.Task]
 ) -> api.Problem:
-    reason = f": {service.pending.message}" if service.pending.message else ""
-    text = f"{_count_tasks(waiting)} without a node{reason}"
+    stranded = [view.task(task.stranded_id) for task in waiting]
+    reason, cause_id = service.pending.message, ""
+    if all(stranded) and stranded[0] is not None:
+        cause_id = f"down:{stranded[0].node_id}"
+        # The scheduler's count adds nothing, because the rest of the message names the node.
+        reason = reason.removeprefix(f"{explain_counts({Reason.NOT_AVAILABLE: 1})}: ")
+    text = f"{_count_tasks(waiting)} without a node{reason and ': '}{reason}"
     # The tasks' age doesn't date the problem, because each deployment replaces them.
     problem = (_problem if reason else _warning)(TASKS, text, SERVICE_PATIENCE_NS)
-    stranded = [view.task(task.stranded_id) for task in waiting]
-    if all(stranded) and stranded[0] is not None:
-        problem.cause_id = f"down:{stranded[0].node_id}"
+    problem.cause_id = cause_id
     return problem
 
 

@@ -284,6 +284,15 @@ def test_problem_that_ends_during_the_rate_limit_is_sent():
     assert outbox.write_message(channel, [], 720 * SECOND).past == [OUTAGE]
 
 
+def test_task_of_a_dead_node_names_its_volume_first(cluster, ops):
+    service = spec(1)
+    service.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/d")
+    cluster.create_service("db", service)
+    cluster.obey()
+    cluster.say_goodbye(cluster.running("db")[0].node_id)
+    assert ops.texts()[-1].startswith("1 task is without a node: volume data is on ")
+
+
 def test_problems_follow_changes_without_a_delay(cluster, ops):
     start_database(cluster)
     start_database(cluster, "agent", None)
