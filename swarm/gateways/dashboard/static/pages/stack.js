@@ -41,6 +41,12 @@ export function StackPage({ name }) {
   const problems = (cluster.problems ?? []).filter(
     (problem) => ids.includes(problem.subjectId) && !problem.id.startsWith("canary:"),
   );
+  const rows = listServices(services).map((row) =>
+    row.health.level === "bad"
+      ? { ...row, health: { ...row.health, text: "It needs attention. See above." } }
+      : row,
+  );
+  const addressColumns = addresses.some((one) => one.domain) ? ADDRESS_COLUMNS : ADDRESS_COLUMNS.slice(0, -1);
   return html`
     <div class="heading">
       <h1>${name}</h1>
@@ -54,11 +60,11 @@ export function StackPage({ name }) {
     <${RestoreOffer} stack=${name} volumes=${volumes.own} />
     <section>
       <h2>Addresses</h2>
-      <${Table} label="Addresses" columns=${ADDRESS_COLUMNS} rows=${addresses} empty="This stack publishes no port and has no domain." />
+      <${Table} label="Addresses" columns=${addressColumns} rows=${addresses} empty="This stack publishes no port and has no domain." />
     </section>
     <section>
       <h2>Services</h2>
-      <${Table} label="Services" columns=${SERVICE_COLUMNS} rows=${listServices(services)} usageOf="services" />
+      <${Table} label="Services" columns=${SERVICE_COLUMNS} rows=${rows} usageOf="services" />
       ${ids.length <= MEASURED_MAX && html`<${UsageCharts} services=${ids} />`}
     </section>
     ${jobs.length > 0 && html`<section><h2>Scheduled jobs</h2>${jobs.map((job) => html`<${Job} key=${job.id} service=${job} />`)}</section>`}

@@ -47,27 +47,28 @@ const COLUMNS = [
 ];
 
 export function VolumesPage() {
-  const { rows, notices } = useVolumes();
-  return html`<${TablePage} label="Volumes" columns=${COLUMNS} rows=${rows} notices=${notices} empty="There are no volumes." />`;
+  const { rows, error, warnings = [] } = useVolumes();
+  return html`<${TablePage} label="Volumes" columns=${COLUMNS} rows=${rows} notices=${[error, ...warnings]} empty="There are no volumes." />`;
 }
 
 /** Return the volumes that the services use, and those that belong to `stack`. */
 export function useVolumesOf(services, stack = "") {
-  const { rows = [], notices } = useVolumes();
+  // The managers remember the volumes that services write to, so a silent node needs no warning here.
+  const { rows = [], error } = useVolumes();
   const own = rows.filter(
     (one) => (stack && one.stack === stack) || one.users.some((user) => services.includes(user)),
   );
-  return { own, notices };
+  return { own, error };
 }
 
 export const VolumesOf = ({ services }) => html`<${VolumesSection} ...${useVolumesOf(services)} />`;
 
-export function VolumesSection({ own, notices }) {
+export function VolumesSection({ own, error }) {
   if (!own.length) return null;
   return html`
     <section>
       <h2>Volumes</h2>
-      <${Notices} texts=${notices} />
+      <${Notices} texts=${[error]} />
       <${Table} label="Volumes" columns=${COLUMNS} rows=${own} />
     </section>
   `;
@@ -75,8 +76,8 @@ export function VolumesSection({ own, notices }) {
 
 function useVolumes() {
   const { answer, failure } = usePolled("Volumes");
-  const notices = [failure?.message, ...(answer?.warnings ?? [])];
-  if (!answer) return { notices };
+  const error = failure?.message;
+  if (!answer) return { error };
   // A task names the very volume that it has. A spec names volumes on any node, and also shared ones.
   const mounts = [...cluster.tasks.values()].flatMap((task) =>
     task.volumes.map((name) => ({ key: `${name}@${task.nodeId}`, serviceId: task.serviceId })),
@@ -90,7 +91,7 @@ function useVolumes() {
     const users = [...ids].map((id) => cluster.services.get(id)).filter(Boolean);
     return { ...volume, users, transfer: answer.transfers[volume.id] };
   });
-  return { rows, notices };
+  return { rows, error, warnings: answer.warnings };
 }
 
 // A node that is down can't tell the size, and a volume with very many files isn't measured.

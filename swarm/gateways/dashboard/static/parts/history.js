@@ -1,23 +1,26 @@
 // A service's revisions and a stack's releases, with who changed what, and when.
 
-import { useRef } from "preact/hooks";
-import { useState } from "preact/hooks";
-import { ago, sentence } from "../format.js";
+import { useRef, useState } from "preact/hooks";
+import { ago, count, listWords, sentence } from "../format.js";
 import { healthOfService } from "../health.js";
 import { html, POLL_MS, useAnswer } from "../hooks.js";
 import { canChange, canChangeStack } from "../store.js";
-import { Badge, Differences, DigestsChoice } from "./basics.js";
+import { Badge, Differences, DigestsChoice, Loading } from "./basics.js";
 import { ChangeButton } from "./plan.js";
 
+// A rollback seldom goes further back.
+const ENTRIES_SHOWN = 3;
+const NAMES_SHOWN = 3;
 const LEVEL_BY_RESULT = { succeeded: "good", failed: "bad", "in progress": "busy", unfinished: "ended" };
 
 /** @param {{service: import("../store.js").Service}} props */
 export function Revisions({ service }) {
-  const revisions = useAnswer("History", { reference: service.id }, service.revision)?.revisions ?? [];
-  const entries = revisions.map(({ revision, createdAt, author, differences }) => ({
+  const revisions = useAnswer("History", { reference: service.id }, service.revision)?.revisions;
+  const entries = revisions?.map(({ revision, createdAt, author, differences }) => ({
     title: `Revision ${revision}`,
     origin: `${revision === 1 ? "created" : "changed"} ${ago(createdAt)} by ${author}`,
     isCurrent: revision === service.revision,
+    gist: differences.length > 0 && count(differences.length, "change"),
     changes: [{ differences }],
     button:
       canChange(service.id) &&
@@ -38,13 +41,14 @@ export function Releases({ stack, services }) {
   const round = isOpen.current ? Math.floor(Date.now() / POLL_MS) : 0;
   const releases = useAnswer("Releases", { stack }, `${state} ${round}`)?.releases;
   isOpen.current = releases?.[0]?.result === "in progress";
-  const entries = (releases ?? []).map(
+  const entries = releases?.map(
     ({ number, createdAt, author, result, reason, rollbackTo, changes }, index) => ({
       title: `Release ${number}`,
       badge: html`<${Badge} level=${LEVEL_BY_RESULT[result]}>${result}<//>`,
       origin: `${rollbackTo ? `a rollback to release ${rollbackTo}, made` : "deployed"} ${ago(createdAt)} by ${author}`,
       reason,
       isCurrent: index === 0,
+      gist: summarizeChanges(changes),
       changes,
       button:
         canChangeStack(stack) &&
@@ -58,26 +62,43 @@ export function Releases({ stack, services }) {
   `;
 }
 
+/** Return a text such as "shop_web and shop_db updated, shop_cache removed". */
+function summarizeChanges(changes) {
+  const clauses = [...Map.groupBy(changes, (one) => one.action)].map(([action, group]) => {
+    const names = group.map((one) => one.name);
+    return `${listWords(names, NAMES_SHOWN)} ${action}d`;
+  });
+  return clauses.join(", ");
+}
+
+/** `entries` is undefined while they are loading. */
 function History({ title, entries }) {
+  const [showsAll, setShowsAll] = useState(false);
   const [showsDigests, setShowsDigests] = useState(false);
+  if (!entries) return html`<h2>${title}</h2><${Loading} />`;
+  const older = entries.length - ENTRIES_SHOWN;
   return html`
     <div class="heading"><h2>${title}</h2><${DigestsChoice} checked=${showsDigests} onChange=${setShowsDigests} /></div>
     <ol class="history" aria-label=${title} hidden=${!entries.length}>
-      ${entries.map(
-        ({ title, badge, origin, reason, isCurrent, changes, button }) => html`
+      ${(showsAll ? entries : entries.slice(0, ENTRIES_SHOWN)).map(
+        ({ title, badge, origin, reason, isCurrent, gist, changes, button }) => html`
         <li key=${title}>
           <div>
             <span><strong>${title}</strong> ${badge} <span class="quiet">${origin}</span></span>
             ${isCurrent ? html`<strong>current</strong>` : button}
           </div>
           ${reason && html`<p>Reason: ${sentence(reason)}</p>`}
-          ${changes.map(({ name, action, differences }) =>
-            differences.length
-              ? html`<${Differences} subject=${name} differences=${differences} showsDigests=${showsDigests} />`
-              : name && html`<p class="differences">${name} <span class="quiet">${action}d</span></p>`,
-          )}
+          <details hidden=${!gist}>
+            <summary>${gist}</summary>
+            ${changes.map(({ name, action, differences }) =>
+              differences.length
+                ? html`<${Differences} subject=${name} differences=${differences} showsDigests=${showsDigests} />`
+                : name && html`<p class="differences">${name} <span class="quiet">${action}d</span></p>`,
+            )}
+          </details>
         </li>`,
       )}
     </ol>
+    ${older > 0 && html`<button class="link" aria-expanded=${showsAll} onClick=${() => setShowsAll(!showsAll)}>${showsAll ? "Hide" : "Show"} ${older} older</button>`}
   `;
 }
