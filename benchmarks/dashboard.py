@@ -53,7 +53,7 @@ def _measure(arguments: argparse.Namespace, report: Report) -> None:
         run_chromium() as browser,
         open_page(browser, dashboard.link) as page,
     ):
-        page.get_by_text("services are running").wait_for()
+        page.get_by_text("tasks are running").first.wait_for()
         page.goto("about:blank")
         _measure_frames(page, _EMPTY_PAGE, report)
         with open_page(browser, dashboard.link) as fresh:

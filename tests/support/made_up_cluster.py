@@ -42,6 +42,9 @@ class MadeUpCluster:
         self._added: list[api.Object] = []
         self._problems = api.WatchProblemsResponse()
         self._nodes = [self._make_node(number) for number in range(nodes)]
+        self.reachable_by_manager = {node.id: True for node in self._nodes[:1]}
+        admin = api.GetCallerResponse(user=api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN)))
+        self.answer_by_method: dict[str, Message] = {"GetCaller": admin}
         self._services = [
             api.Service(id=self._new_id(), name=f"{text}app-{number}", revision=1, task_revision=1)
             for number in range(tasks // TASKS_PER_SERVICE)
@@ -52,11 +55,13 @@ class MadeUpCluster:
             for slot in range(TASKS_PER_SERVICE)
         ]
 
-    def add_rows(self, store: Store, problems: list[api.Problem]) -> None:
+    def add_rows(
+        self, store: Store, problems: list[api.Problem], drill: api.DrillResponse | None = None
+    ) -> None:
         """Add a store's nodes, services and tasks, which stay as they are."""
         kinds = (api.Node, api.Service, api.ServiceRevision, api.Task)
         self._added += [wrap(row) for kind in kinds for row in store.rows(kind)]
-        self._problems.problems.extend(problems)
+        self._problems.MergeFrom(api.WatchProblemsResponse(problems=problems, drill=drill))
 
     @contextmanager
     def serve(self, socket: Path) -> Generator[dict[str, str]]:
@@ -64,10 +69,10 @@ class MadeUpCluster:
         streams = {"Watch": _serve(self._watch), "WatchManagers": _serve(self._watch_managers)}
         streams["WatchProblems"] = _serve(lambda: iter([self._problems]))
         empty_answer = grpc.unary_unary_rpc_method_handler(lambda *_: b"")
-        admin = api.GetCallerResponse(user=api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN)))
-        streams["GetCaller"] = grpc.unary_unary_rpc_method_handler(
-            lambda *_: admin.SerializeToString()
-        )
+        for method, answer in self.answer_by_method.items():
+            streams[method] = grpc.unary_unary_rpc_method_handler(
+                lambda *_, answer=answer: answer.SerializeToString()
+            )
         streams["GetUsage"] = grpc.unary_unary_rpc_method_handler(
             _make_usage, api.GetUsageRequest.FromString, api.GetUsageResponse.SerializeToString
         )
@@ -84,10 +89,14 @@ class MadeUpCluster:
                 server.stop(None).wait()
 
     def _watch_managers(self) -> Iterator[api.WatchManagersResponse]:
-        raft = api.RaftStatus(role=api.RAFT_ROLE_LEADER, term=1)
-        leader = api.ManagerHealth(node_id=self._nodes[0].id, voter=True, reachable=True, raft=raft)
+        leader = next(key for key, is_up in self.reachable_by_manager.items() if is_up)
+        report = api.WatchManagersResponse(leader_node_id=leader)
+        for key, is_up in self.reachable_by_manager.items():
+            role = api.RAFT_ROLE_LEADER if key == leader else api.RAFT_ROLE_FOLLOWER
+            raft = api.RaftStatus(role=role, term=1)
+            report.managers.add(node_id=key, voter=True, reachable=is_up, raft=raft)
         while True:
-            yield api.WatchManagersResponse(managers=[leader], leader_node_id=leader.node_id)
+            yield report
             if self._stopped.wait(1.0):
                 return
 

@@ -118,10 +118,9 @@ def manager_row(health: api.ManagerHealth) -> Json:
         "isVoter": health.voter,
         "isReachable": health.reachable,
         "role": _RAFT_ROLE.name_of(health.raft.role),
-        "term": health.raft.term,
+        "hasAnswered": health.raft.term > 0,
         "commitIndex": health.raft.commit_index,
         "appliedIndex": health.raft.applied_index,
-        "logBytes": health.raft.log_bytes,
         "silentMs": health.silent_for_ns // NS_PER_MS,
     }
 
@@ -130,6 +129,7 @@ def problem_row(problem: api.Problem) -> Json:
     return {
         "id": problem.id,
         "subjectId": problem.subject_id,
+        "causeId": problem.cause_id,
         "taskId": problem.task_id,
         "text": problem.text,
         "isWarning": problem.is_warning,

@@ -71,13 +71,13 @@ def test_drill_predicts_real_losses(clusters: Clusters, open_dashboard) -> None:
     assert east.split()[:7] == ["east", "STAYS", "DOWN", "The", "managers", "lose", "their"]
 
     with open_dashboard(cluster.environment()) as page:
-        expect(page.get_by_text("survives 0 of 4 possible losses of one node")).to_be_visible()
+        expect(page.locator(".loss.busy")).to_have_count(4)
         for line in cluster.run("drill", "--format", "json").stdout.splitlines():
             for finding in json.loads(line)["Findings"]:
-                expect(page.locator(".findings")).to_contain_text(finding["Problem"])
+                expect(page.locator(".losses")).to_contain_text(finding["Problem"])
         page.goto("/nodes/manager-2")
         press(page, "Run the drill")
-        expect(page.locator(".findings")).to_contain_text("no other node meets node.hostname")
+        expect(page.locator(".loss")).to_contain_text("no other node meets node.hostname")
 
     stayed_down = set().union(*(kill_and_compare(cluster, node, healthy) for node in ZONES))
     assert stayed_down == {"db", "pinned", "search", "agent"}

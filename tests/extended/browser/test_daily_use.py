@@ -64,6 +64,7 @@ def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
     expect(dialog.locator("del")).to_contain_text("broken:2")
     press(page, "Do it")
     expect(summary_of(page)).to_contain_text("All 3 tasks are running.")
+    press(page, "Show 1 older")
     expect(page.locator(".history > li")).to_have_count(4)
     authors = [row["CreatedBy"] for row in cluster.rows("history", "service", "web")]
     assert {author.split()[0] for author in authors} == {"root"}
@@ -154,7 +155,7 @@ def test_ended_containers_and_jobs_need_no_attention(page, cluster):
     cluster.do(
         "service", "create", "--name", "job", "--mode", "replicated-job", "swarm/demo", "true"
     )
-    expect(summary_of(page)).to_contain_text("2 services of 2 have finished or stopped.")
+    expect(summary_of(page)).to_have_text("Nothing is broken.")
     expect(page.locator(".applications li")).to_contain_text(["Idle"])
     page.goto("/services/once")
     expect(summary_of(page)).to_contain_text(re.compile(r"This container isn't running: .*\(3\)"))

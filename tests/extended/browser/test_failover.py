@@ -12,8 +12,8 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.xdist_group("five-nodes")
 
-# The managers have one line while they are well, and otherwise a box each.
-LEADER = "#managers + .good, .managers .leader"
+# The leader's row in the map's table.
+LEADER = "tr:has(td:text-is('leader'))"
 # Counts the frames in which a task is drawn on its way between two nodes.
 COUNT_TRAVELLING = """() => {
   window.framesWithTravellers = 0;
@@ -68,13 +68,15 @@ def test_page_shows_new_leader_and_moved_tasks(
         killed_at = time.monotonic()
         page.locator(LEADER, has_not_text=leader).wait_for()
         elected_s = time.monotonic() - killed_at
-        page.locator(".problems", has_text=leader, has_not_text="web").wait_for()
+        page.locator(
+            ".problems", has_text=f"{leader} This node went down", has_not_text="web"
+        ).wait_for()
         print(
             f"new leader after {elected_s:.1f} s, tasks after {time.monotonic() - killed_at:.1f} s"
         )
 
         wait_until_leader_is_shown(page, five_nodes)
-        expect(page.get_by_text("2 of 3 managers are up. If you lose another one")).to_be_visible()
+        expect(page.get_by_text("2 of 3 managers are up. If one more fails")).to_be_visible()
         expect(page.get_by_role("row", name=leader)).not_to_contain_text("web.")
         expect(page.get_by_role("table")).to_contain_text("web.6")
         if motion == "reduce":
@@ -83,9 +85,8 @@ def test_page_shows_new_leader_and_moved_tasks(
             until(lambda: page.evaluate("framesWithTravellers"), saying="a travelling task")
 
         five_nodes.do("local", "start", leader)
-        expect(page.get_by_text("Your only service is running.")).to_be_visible()
-        expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
-        expect(page.locator(".managers")).to_have_count(0)
+        expect(page.get_by_text("Nothing is broken.")).to_be_visible()
+        expect(page.get_by_text("managers are up")).to_have_count(0)
 
 
 @pytest.mark.parametrize("mode", ["replicated", "global"])
@@ -105,6 +106,7 @@ def test_service_of_a_dead_node_is_down_and_on_the_map(open_dashboard, five_node
 
 def test_page_leaves_frozen_manager_and_reports_lost_quorum(open_dashboard, five_nodes):
     with open_dashboard(environment_with_first(five_nodes, "manager-1")) as page:
+        page.goto("/nodes")
         expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
         five_nodes.do("local", "pause", "manager-1")
         expect(page.locator(".managers .lost")).to_contain_text(["manager-1"])

@@ -103,14 +103,15 @@ def test_page_says_that_it_is_loading(open_dashboard, tmp_path, slow):
         expect(page.get_by_text("Loading…")).to_have_count(0)
 
 
-def test_page_stops_saying_that_a_silent_manager_is_up(open_dashboard, tmp_path):
+def test_page_is_not_green_if_its_manager_is_silent(open_dashboard, tmp_path):
     with ExitStack() as manager:
         made_up = MadeUpCluster(nodes=2, tasks=20, changes_per_s=0)
         env = manager.enter_context(made_up.serve(tmp_path / "s"))
         with open_dashboard(env) as page:
-            expect(page.get_by_role("main")).to_contain_text("Your only manager is up.")
+            expect(page.get_by_role("main")).to_contain_text("Nothing is broken.")
             manager.close()
             expect(page.get_by_role("main")).to_contain_text("The last report from a manager is")
+            expect(page.locator(".stale .applications")).to_be_visible()
 
 
 @pytest.mark.parametrize("name", ["blog_wordpress_", "documents_paperless_webserver_and_its_"])
@@ -127,7 +128,7 @@ def test_thousand_nodes_can_be_pointed_at_and_listed(open_dashboard, tmp_path):
         MadeUpCluster(nodes=1000, tasks=10_000, changes_per_s=50).serve(tmp_path / "s") as env,
         open_dashboard(env) as page,
     ):
-        expect(page.get_by_text("All 500 services are running.")).to_be_visible()
+        expect(page.get_by_role("link", name="495 more")).to_be_visible()
         page.screenshot(path=tmp_path / "cells.png", full_page=True)
         page.get_by_role("application").hover(position={"x": 45, "y": 40})
         expect(page.locator(".marker")).to_contain_text("node-1: ready")

@@ -63,7 +63,7 @@ function App() {
   if (cluster.loginReason) return html`<${LoginPage} reason=${cluster.loginReason} />`;
   return html`
     <${Header} key=${location.href} pages=${pages.filter((one) => one.title)} section=${section} />
-    <main ref=${main} tabindex="-1">
+    <main class=${cluster.problem ? "stale" : ""} ref=${main} tabindex="-1">
       <div role="status">
         ${cluster.problem && html`<p class="notice">${cluster.problem} ${cluster.nodes.size > 0 && "You see the last known state."}</p>`}
       </div>

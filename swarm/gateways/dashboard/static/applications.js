@@ -73,7 +73,7 @@ export function statusOf(/** @type {Service[]} */ services) {
 function describeState(/** @type {Service} */ service, isDown) {
   const { level, running, desired, shouldRun, failure } = healthOfService(service);
   if (service.isHeld) return "waits for other services";
-  if (isDown) return level === "bad" ? "is down" : "is starting";
+  if (isDown) return level === "bad" ? "isn't working" : "is starting";
   if (service.updateState.endsWith("paused")) return "has a paused update";
   if (failure || service.scheduleProblem) return "has failed";
   if (service.canary) return "has a canary";

@@ -1,6 +1,6 @@
 // Says in one sentence how a service, a node or the managers are doing.
 
-import { ago, compareText, count, duration, sentence } from "./format.js";
+import { ago, compareText, count, duration, listWords, sentence } from "./format.js";
 import {
   cluster,
   hasAddress,
@@ -200,18 +200,18 @@ export function healthOfManagers() {
     voters.length === 1
       ? "Your only manager is up."
       : `${up} of ${voters.length} managers ${up === 1 ? "is" : "are"} up.`;
+  const silent = voters.filter((manager) => !manager.isReachable).map((manager) => manager.name);
+  const missing = `There is no answer from ${listWords(silent, Infinity)}.`;
   if (!cluster.report) return { level: "busy", text: "Asking the managers." };
   if (spare < 0)
     return {
       level: "bad",
-      text: `${counted} The cluster can't be changed until ${-spare} more ${spare === -1 ? "returns" : "return"}. Running tasks keep running.`,
+      text: `${counted} ${missing} The cluster can't be changed until ${-spare} more ${spare === -1 ? "returns" : "return"}. Running tasks keep running.`,
     };
   const silentMs = now() - cluster.report.at;
   if (cluster.problem && silentMs > REPORT_AGE_MAX_MS)
     return { level: "bad", text: `The last report from a manager is ${duration(silentMs)} old.` };
   if (!cluster.report.leader) return { level: "bad", text: `${counted} They are electing a leader.` };
-  const level = up < voters.length ? "busy" : "good";
-  if (spare > 0 || up === voters.length)
-    return { level, text: up > 1 ? `${counted} ${nameOfNode(cluster.report.leader)} leads.` : counted };
-  return { level, text: `${counted} If you lose another one, the cluster can't be changed.` };
+  if (silent.length) return { level: "busy", text: `${counted} ${missing}` };
+  return { level: "good", text: up > 1 ? `${counted} ${nameOfNode(cluster.report.leader)} leads.` : counted };
 }

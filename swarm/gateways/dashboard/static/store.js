@@ -26,10 +26,9 @@ import { connect, open } from "./socket.js";
  * @typedef {{id: string, name: string, stack: string, createdAt: number, author: string, isOfCertificates: boolean,
  *   certificate: {domain: string, validUntil: number, remark: string} | null}} SecretOrConfig
  * @typedef {{id: string, name: string, isVoter: boolean, isReachable: boolean, role: string,
- *   term: number, commitIndex: number, appliedIndex: number, logBytes: number,
- *   silentMs: number}} Manager
+ *   hasAnswered: boolean, commitIndex: number, appliedIndex: number, silentMs: number}} Manager
  * @typedef {{at: number, managers: Manager[], leader: string, leaders: [number, string][]}} Report
- * @typedef {{id: string, subjectId: string, taskId: string, text: string, isWarning: boolean}} Problem
+ * @typedef {{id: string, subjectId: string, causeId: string, taskId: string, text: string, isWarning: boolean}} Problem
  * @typedef {{serviceId: string, text: string, staysDown: boolean, needsRestore: boolean, isAccepted: boolean}} Finding
  * @typedef {{startedAt: number, lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
  * @typedef {{name: string, role: string, stacks: string[], hasAudit: boolean}} User
@@ -204,13 +203,17 @@ export function shortName(/** @type {Service} */ service) {
 export const pathOfNode = (/** @type {Node} */ node) =>
   `/nodes/${encodeURIComponent(nodeByName.get(node.name) === node ? node.name : node.id)}`;
 
+export const roleOfNode = (node) => (node.id === cluster.report?.leader ? "leader" : node.role);
 export const nameOfNode = (id) => cluster.nodes.get(id)?.name ?? id.slice(0, 12);
 
 /** @param {Task} task */
 export const nameOfTask = (task) =>
   `${cluster.services.get(task.serviceId)?.name ?? "removed"}.${task.slot || nameOfNode(task.nodeId)}`;
 
+export const isAboutQuorum = (/** @type {Problem} */ problem) => problem.id === "quorum:";
 export const isDown = (nodeId) => (cluster.nodes.get(nodeId)?.state ?? "down") === "down";
+/** Return true if a manager doesn't answer, but its node isn't marked as down yet. */
+export const isFailing = (/** @type {Manager} */ one) => one.isVoter && !one.isReachable && !isDown(one.id);
 export const isTerminal = (/** @type {Task} */ task) => TERMINAL_STATES.has(task.state);
 export const isDesired = (/** @type {Task} */ task) => !TERMINAL_STATES.has(task.desiredState);
 export const isRunning = (/** @type {Task} */ task) => task.state === "running" && !isDown(task.nodeId);

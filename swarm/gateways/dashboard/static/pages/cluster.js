@@ -1,23 +1,20 @@
 // The first page: are my applications up, what needs me, and would we survive the loss of a node?
 
 import { listApplications } from "../applications.js";
-import { count } from "../format.js";
-import { healthOfManagers, healthOfService } from "../health.js";
+import { healthOfManagers } from "../health.js";
 import { html } from "../hooks.js";
 import { Applications } from "../parts/applications.js";
 import { ClusterBackups } from "../parts/backups.js";
-import { Problems, Summary } from "../parts/basics.js";
+import { Loading, Problems, Summary } from "../parts/basics.js";
 import { ClusterDrill } from "../parts/drill.js";
-import { Managers } from "../parts/managers.js";
 import { ClusterMap } from "../parts/map.js";
-import { cluster } from "../store.js";
+import { cluster, isAboutQuorum, isFailing } from "../store.js";
 
 // A longer list would push the map off the screen.
 const APPLICATIONS_SHOWN = 5;
 
 export function ClusterPage() {
-  const applications = listApplications(),
-    managers = healthOfManagers();
+  const applications = listApplications();
   const all = applications.some((one) => !one.isStack) ? "/services" : "/stacks";
   return html`
     <h1 class="unseen">Overview</h1>
@@ -27,38 +24,30 @@ export function ClusterPage() {
           <h2 id="applications">Applications</h2>
           ${applications.length > APPLICATIONS_SHOWN && html`<a href=${all}>${applications.length - APPLICATIONS_SHOWN} more</a>`}
         </div>
-        ${cluster.nodes.size > 0 && html`<${Applications} applications=${applications.slice(0, APPLICATIONS_SHOWN)} />`}
+        ${cluster.nodes.size > 0 ? html`<${Applications} applications=${applications.slice(0, APPLICATIONS_SHOWN)} />` : html`<${Loading} />`}
       </section>
       <aside>
         <section aria-labelledby="attention">
           <h2 id="attention">Needs attention</h2>
-          <${Attention} managers=${managers} />
+          <${Attention} />
         </section>
-        <${ClusterBackups} />
         <${ClusterDrill} />
-        <section aria-labelledby="managers">
-          <h2 id="managers">Managers</h2>
-          <${Summary} health=${managers} />
-          ${cluster.report && managers.level !== "good" && html`<${Managers} report=${cluster.report} />`}
-        </section>
+        <${ClusterBackups} />
       </aside>
       <section><${ClusterMap} /></section>
     </div>
   `;
 }
 
-function Attention({ managers }) {
-  const { problems } = cluster;
-  const total = cluster.services.size;
-  if (!problems) return html`<p class="quiet">The managers haven't listed the services yet.</p>`;
+function Attention() {
+  const ids = new Set(cluster.problems?.map((one) => one.id));
+  // A cause names its effects, and the next section tells of a quorum that is at risk.
+  const listed = (cluster.problems ?? []).filter((one) => !ids.has(one.causeId) && !isAboutQuorum(one));
+  // The managers' list needs a leader, and takes a few seconds to notice a lost manager.
+  const { level, text } = healthOfManagers();
+  const isUnlisted = level === "bad" || cluster.report?.managers.some(isFailing);
+  const problems = isUnlisted ? [{ id: "managers", text, isWarning: level !== "bad" }, ...listed] : listed;
   if (problems.length) return html`<${Problems} problems=${problems} />`;
-  // The list of problems needs a leader, and takes a few seconds to notice a lost manager.
-  if (cluster.report && managers.level !== "good")
-    return html`<${Summary} health=${{ level: managers.level, text: "The managers aren't all well. See below." }} />`;
-  const idle = [...cluster.services.values()].filter((service) => !healthOfService(service).running).length;
-  const text = idle
-    ? `Nothing needs attention. ${count(idle, "service")} of ${total} ${idle === 1 ? "has" : "have"} finished or stopped.`
-    : (["There are no services yet.", "Your only service is running."][total] ??
-      `All ${count(total, "service")} are running.`);
-  return html`<${Summary} health=${{ level: "good", text }} />`;
+  if (!cluster.problems) return html`<${Loading} />`;
+  return html`<${Summary} health=${{ level: "good", text: "Nothing is broken." }} />`;
 }

@@ -6,7 +6,7 @@ import { html } from "../hooks.js";
 import { Badge, NodeLink, Summary } from "../parts/basics.js";
 import { Managers } from "../parts/managers.js";
 import { TablePage, usageColumn } from "../parts/table.js";
-import { cluster, tasksOfNode } from "../store.js";
+import { cluster, roleOfNode, tasksOfNode } from "../store.js";
 
 const COLUMNS = [
   {
@@ -21,11 +21,7 @@ const COLUMNS = [
     value: describeNode,
     cell: (node) => html`<${Badge} level=${node.level}>${describeNode(node)}<//>`,
   },
-  {
-    title: "Role",
-    width: "8%",
-    value: (node) => (node.id === cluster.report?.leader ? "leader" : node.role),
-  },
+  { title: "Role", width: "8%", value: roleOfNode },
   { title: "Tasks", width: "7%", value: (node) => tasksOfNode(node.id).length },
   usageColumn("cpu", "10%"),
   usageColumn("memory", "15%"),

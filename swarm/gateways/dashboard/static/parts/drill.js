@@ -1,60 +1,75 @@
 // What the loss of a node would break, as `swarmctl drill` finds it.
 
 import { useState } from "preact/hooks";
-import { dateAndTime, timeOfDay } from "../format.js";
+import { ago, compareText, listWords } from "../format.js";
+import { healthOfManagers } from "../health.js";
 import { html, useStream } from "../hooks.js";
-import { cluster, isAdmin, isDown, nameOfNode } from "../store.js";
-import { Message, NodeLink, ServiceLink, Summary } from "./basics.js";
+import {
+  cluster,
+  isAboutQuorum,
+  isAdmin,
+  isDown,
+  isFailing,
+  isRunning,
+  nameOfNode,
+  tasksOfService,
+} from "../store.js";
+import { Message, ServiceLink, Summary } from "./basics.js";
 
-// A large cluster can have thousands of findings. `swarmctl drill` has them all.
-const FINDINGS_SHOWN = 20;
-// More findings would push the managers off the first screen.
-const FINDINGS_UNFOLDED = 1;
-const isFatal = (finding) => finding.staysDown && !finding.isAccepted;
-const exceptions = (losses) =>
-  losses.some((loss) => loss.findings.length) ? ", except as listed below" : "";
+/** @typedef {import("../store.js").Finding} Finding */
 
-/** Would the cluster survive the loss of a node? The managers' latest drill of all nodes tells. */
+// More wouldn't fit on the first screen. `swarmctl drill` has them all.
+const LOSSES_SHOWN = 4;
+const SERVICES_NAMED = 3;
+// The worst outcome comes first.
+const OUTCOMES = {
+  quorum: "could no longer change anything or replace a task",
+  down: "would stay down",
+  restore: "would be down until you restore a backup",
+  gap: "would be down briefly",
+  fewer: "could be short of tasks",
+};
+/** @type {import("../health.js").Health} */
+const HARMLESS = { level: "good", text: "No running service would stop." };
+
+/** What would the loss of each node do? The managers' latest drill of all nodes tells. */
 export function ClusterDrill() {
-  const { drill } = cluster;
-  const findings = drill?.losses.flatMap((loss) => loss.findings).length ?? 0;
+  // Without a leader, the drill describes a cluster that no longer exists.
+  if (!cluster.problems || healthOfManagers().level === "bad") return null;
+  const quorum = cluster.problems.find(isAboutQuorum);
+  const losses = (cluster.drill?.losses ?? [])
+    .map((loss) => judgeLoss(loss, Boolean(quorum)))
+    .filter((loss) => loss.findings.length && !isDown(loss.nodeId))
+    .sort((a, b) => a.findings[0].rank - b.findings[0].rank || compareText(a.name, b.name));
+  const summary = quorum ? { level: "busy", text: quorum.text } : !losses.length && explainNoFindings();
   return html`
     <section aria-labelledby="drill">
-      <h2 id="drill">If a node is lost</h2>
-      ${cluster.problems && html`<${Summary} health=${summarizeDrill()} />`}
-      ${drill?.lossesPlanned && !findings ? html`<p class="quiet">This is the drill of ${dateAndTime(drill.startedAt)}.</p>` : null}
-      ${
-        findings > 0 &&
-        html`<details open=${findings <= FINDINGS_UNFOLDED}><summary>What the drill of ${timeOfDay(drill?.startedAt)} found</summary><${Findings} losses=${drill?.losses} /></details>`
-      }
+      <div class="heading">
+        <h2 id="drill">If ${[...cluster.nodes.keys()].some(isDown) ? "another" : "a"} node is lost</h2>
+        ${cluster.drill?.lossesPlanned ? html`<small class="quiet">checked ${ago(cluster.drill.startedAt)}</small>` : null}
+      </div>
+      <div class="losses">
+        ${summary && html`<${Summary} health=${summary} />`}
+        ${losses.slice(0, LOSSES_SHOWN).map((loss) => html`<${Loss} key=${loss.nodeId} ...${loss} />`)}
+        ${losses.length > LOSSES_SHOWN && html`<p>Run <code>swarmctl drill</code> to see ${losses.length - LOSSES_SHOWN} more.</p>`}
+      </div>
     </section>
   `;
 }
 
 /** @returns {import("../health.js").Health} */
-function summarizeDrill() {
+function explainNoFindings() {
   const { drill } = cluster;
   if (cluster.nodes.size === 1)
     return { level: "busy", text: "You have one node, so everything stops without it." };
   if (!isAdmin()) return { level: "ended", text: "Only admins see the results of drills." };
   if (!drill?.lossesPlanned)
     return { level: "ended", text: "The managers have no result yet. Run `swarmctl drill` to find out." };
-  const fatal = drill.losses.filter((loss) => loss.findings.some(isFatal));
   // Old good news must not outlive a node.
   const hasChanged = [...cluster.nodes.values()].some((node) => node.changedAt > drill.startedAt);
-  const isFailing = cluster.report?.managers.some((one) => !one.isReachable && !isDown(one.id));
-  if (!fatal.length && (hasChanged || isFailing))
-    return {
-      level: "ended",
-      text: "A node has failed or returned since the last drill. Wait for the next one.",
-    };
-  if (!fatal.length)
-    return { level: "good", text: `The cluster survives the loss of any node${exceptions(drill.losses)}.` };
-  const survived = `${drill.lossesPlanned - fatal.length} of ${drill.lossesPlanned} possible losses of one node`;
-  const { serviceId } = /** @type {import("../store.js").Finding} */ (fatal[0].findings.find(isFatal));
-  const victim = cluster.services.get(serviceId)?.name;
-  const example = `Without ${nameOfNode(fatal[0].nodeId)}, ${victim ? `${victim} stays down` : "the managers lose their quorum"}.`;
-  return { level: "busy", text: `The cluster survives ${survived}. ${example}` };
+  if (hasChanged || drill.losses.length || cluster.report?.managers.some(isFailing))
+    return { level: "ended", text: "The cluster has changed since this check. Wait for the next one." };
+  return HARMLESS;
 }
 
 /** A button that drills the loss of one node, and the result. */
@@ -62,41 +77,53 @@ export function NodeDrill({ node }) {
   const [runs, setRuns] = useState(0);
   const [loss, setLoss] = useState(/** @type {any} */ (null));
   const error = useStream("Drill", runs ? { node: node.id } : null, setLoss, () => setLoss(null), runs);
-  const health = loss?.findings.some(isFatal)
-    ? { level: "bad", text: `Something would stay down without ${node.name}.` }
-    : {
-        level: "good",
-        text: `The cluster survives the loss of ${node.name}${exceptions(loss ? [loss] : [])}.`,
-      };
   return html`
     <section>
       <h2>If this node is lost</h2>
       <p><button onClick=${() => setRuns(runs + 1)}>Run the drill</button> <span class="quiet">${error || "It changes nothing."}</span></p>
-      ${loss && html`<${Summary} health=${health} /><${Findings} losses=${[loss]} />`}
+      ${loss && (loss.findings.length ? html`<${Loss} ...${judgeLoss(loss)} isOpen />` : html`<${Summary} health=${HARMLESS} />`)}
     </section>
   `;
 }
 
-function Findings({ losses }) {
-  const findings = losses
-    .flatMap((loss) => loss.findings.map((finding) => ({ ...finding, nodeId: loss.nodeId })))
-    .sort((a, b) => Number(isFatal(b)) - Number(isFatal(a)));
-  if (!findings.length) return null;
-  return html`
-    <ul class="findings">${findings.slice(0, FINDINGS_SHOWN).map((finding) => html`<${Finding} finding=${finding} />`)}</ul>
-    ${findings.length > FINDINGS_SHOWN && html`<p>Run <code>swarmctl drill</code> to see ${findings.length - FINDINGS_SHOWN} more.</p>`}
-  `;
+/**
+ * Give each finding its service and its outcome, and put the worst first.
+ * @param {{nodeId: string, findings: Finding[]}} loss
+ * @param {boolean} isQuorumShown True if the page already warns of the quorum.
+ */
+function judgeLoss({ nodeId, findings }, isQuorumShown = false) {
+  const losesQuorum =
+    (isQuorumShown && cluster.nodes.get(nodeId)?.role === "manager") ||
+    findings.some((one) => !one.serviceId);
+  const outcomeOf = (/** @type {Finding} */ { serviceId, staysDown, needsRestore }) => {
+    if (!serviceId) return OUTCOMES.quorum;
+    if (tasksOfService(serviceId).some((task) => isRunning(task) && task.nodeId !== nodeId))
+      return OUTCOMES.fewer;
+    // Without a quorum, nothing is restored or moved.
+    return staysDown || losesQuorum ? OUTCOMES.down : needsRestore ? OUTCOMES.restore : OUTCOMES.gap;
+  };
+  const order = Object.values(OUTCOMES);
+  const judged = findings
+    .filter((one) => (one.serviceId ? cluster.services.has(one.serviceId) : !isQuorumShown))
+    .map((one) => {
+      const outcome = outcomeOf(one);
+      const rank = one.isAccepted ? order.length : order.indexOf(outcome);
+      return { ...one, service: cluster.services.get(one.serviceId), outcome, rank };
+    });
+  return { nodeId, name: nameOfNode(nodeId), findings: judged.sort((a, b) => a.rank - b.rank) };
 }
 
-function Finding({ finding }) {
-  const service = cluster.services.get(finding.serviceId);
-  const outcome = finding.staysDown ? "stays down" : finding.needsRestore ? "needs a restore" : "gap";
-  const result = finding.isAccepted ? "accepted" : outcome;
+/** Says what the loss of a node would do. Only the reasons and remedies are folded. */
+function Loss({ name, findings, isOpen }) {
+  const sentences = [...Map.groupBy(findings, (one) => one.outcome)].map(([outcome, group]) => {
+    const names = group.map((one) => one.service?.name ?? "the managers");
+    return `${listWords(names, SERVICES_NAMED)} ${outcome}.`;
+  });
+  const isAccepted = findings.every((one) => one.isAccepted);
   return html`
-    <li>
-      Without <${NodeLink} id=${finding.nodeId} />${": "}
-      <span class="badge ${isFatal(finding) ? "bad" : "ended"}">${result}</span>${" · "}
-      ${service && html`<${ServiceLink} service=${service} />${": "}`}<${Message} text=${finding.text} />
-    </li>
+    <details class="summary loss ${isAccepted ? "ended" : "busy"}" open=${isOpen}>
+      <summary>Without <strong>${name}</strong>, ${sentences.join(" ")}${isAccepted && " You have accepted this."}</summary>
+      ${findings.map(({ service, text }) => html`<p class="detail">${service && html`<${ServiceLink} service=${service} />${": "}`}<${Message} text=${text} /></p>`)}
+    </details>
   `;
 }

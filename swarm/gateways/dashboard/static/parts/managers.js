@@ -1,6 +1,6 @@
 // A box for each manager, and a strip that shows who has led during the last five minutes.
 
-import { bytes, compareText, count, duration } from "../format.js";
+import { compareText, count, duration } from "../format.js";
 import { html } from "../hooks.js";
 import { nameOfNode } from "../store.js";
 import { Badge, NodeLink } from "./basics.js";
@@ -17,8 +17,7 @@ export function Managers({ report }) {
         (manager) => html`
         <li key=${manager.id} class=${!manager.isReachable ? "lost" : manager.id === report.leader ? "leader" : ""}>
           <div><${NodeLink} id=${manager.id} /><${Role} manager=${manager} /></div>
-          <span class="quiet">${describePosition(manager, committed)}</span>
-          <span class="quiet">${describeContact(manager)}</span>
+          <span class="quiet">${describeManager(manager, committed)}</span>
         </li>`,
       )}
     </ul>
@@ -32,16 +31,11 @@ const Role = ({ manager: { isReachable, role } }) =>
     : html`<${Badge} level="bad">unreachable<//>`;
 
 /** @param {import("../store.js").Manager} manager */
-function describePosition(manager, committed) {
-  if (!manager.term) return "Term unknown";
-  const behind = committed - manager.appliedIndex;
-  return `Term ${manager.term} · ${behind > 0 ? `${count(behind, "change")} behind` : "up to date"} · log ${bytes(manager.logBytes)}`;
-}
-
-function describeContact({ isReachable, silentMs, term }) {
-  if (isReachable && silentMs < 1500) return "Answered just now";
-  // Without a term, it hasn't answered since we began to ask, and may have been silent for longer.
-  return term ? `Silent for ${duration(silentMs)}` : "Doesn't answer";
+function describeManager({ isReachable, hasAnswered, silentMs, appliedIndex }, committed) {
+  // It may have been silent since long before we began to ask.
+  if (!hasAnswered) return "Doesn't answer";
+  if (!isReachable || silentMs >= 1500) return `Silent for ${duration(silentMs)}`;
+  return committed > appliedIndex ? `${count(committed - appliedIndex, "change")} behind` : "Up to date";
 }
 
 function LeaderStrip({ report }) {

@@ -4,7 +4,15 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { compareText, count } from "../format.js";
 import { describeNode, stateOfTask } from "../health.js";
 import { html, navigate } from "../hooks.js";
-import { cluster, nameOfTask, pathOfNode, pathOfService, subscribe, tasksOfNode } from "../store.js";
+import {
+  cluster,
+  nameOfTask,
+  pathOfNode,
+  pathOfService,
+  roleOfNode,
+  subscribe,
+  tasksOfNode,
+} from "../store.js";
 import { Filter, NodeLink } from "./basics.js";
 import { CARDS_MAX } from "./map-layout.js";
 import { MapPainter } from "./map-painter.js";
@@ -25,7 +33,7 @@ export function ClusterMap() {
     <div class="heading">
       <h2>Map</h2>
       <${Filter} label="Find a service or node" value=${filter} onInput=${setFilter} />
-      <select aria-label="Grouping" value=${label} onChange=${(event) => setLabel(event.target.value)}>
+      <select aria-label="Grouping" hidden=${!labels.length && !label} value=${label} onChange=${(event) => setLabel(event.target.value)}>
         <option value="">Group by role</option>
         ${labels.map((name) => html`<option value=${name}>Group by ${name}</option>`)}
       </select>
@@ -50,6 +58,7 @@ const COLUMNS = [
     cell: (node) => html`<${NodeLink} id=${node.id} />`,
   },
   { title: "State", width: "12%", value: describeNode },
+  { title: "Role", width: "12%", value: roleOfNode },
   { title: "Tasks", value: (node) => tasksOfNode(node.id).map(nameOfTask).sort(compareText).join(", ") },
 ];
 
