@@ -90,8 +90,11 @@ def test_hostile_dockerfile_harms_nobody(lab: Lab) -> None:
     context = lab.outside.path("/run/context")
     context.mkdir()
     words = '", "'.join(format_command(lab))
-    (context / "Dockerfile").write_text(f'FROM hostile\nUSER 0\nRUN ["{words}"]\n')
-    check_unharmed_during(lab, lambda: lab.swarmctl(f"build --tag built {context} >/dev/null 2>&1"))
+    # Without a group, the BuildKit of Docker 20.10 needs an /etc/passwd.
+    (context / "Dockerfile").write_text(f'FROM hostile\nUSER 0:0\nRUN ["{words}"]\n')
+    log = lab.outside.path("/run/build.log")
+    build = f"build --tag built {context} >{log} 2>&1 || ! tail -c 2000 {log}"
+    check_unharmed_during(lab, lambda: lab.swarmctl(build))
 
 
 def check_unharmed_during(lab: Lab, attack: Callable[[], object]) -> None:
