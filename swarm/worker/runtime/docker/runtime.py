@@ -341,9 +341,11 @@ class DockerRuntime(port.Runtime):
                 found = await self._start_once(container)
             except DockerError as error:
                 await self._release_held(task_id)
-                raise port.RuntimeFailed(
-                    describe_error(error), await self._exit_code(container)
-                ) from None
+                exit_code = await self._exit_code(container)
+                # The container may run despite the error, and its task is about to be replaced.
+                with suppress(DockerError, aiohttp.ClientError, OSError):
+                    await container.kill()
+                raise port.RuntimeFailed(describe_error(error), exit_code) from None
         else:
             found = await self._inspect(container)
         if found["HostConfig"].get("CgroupParent"):

@@ -24,6 +24,7 @@ class Engine:
         self.starts = 0
         self.breaks = False
         self.dropped_inspections = 0
+        self.fails_inspections = False
         self.made = asyncio.Event()
         self.volumes: list[dict[str, object]] = []
         self.waiting = 0
@@ -36,6 +37,7 @@ class Engine:
                 web.post("/{v}/containers/create", self._create),
                 web.get("/{v}/containers/{id}/json", self._show),
                 web.post("/{v}/containers/{id}/start", self._start),
+                web.post("/{v}/containers/{id}/kill", self._kill),
                 web.post("/{v}/containers/{id}/wait", self._wait),
                 web.get("/{v}/images/{name:.+}/json", self._image),
                 web.get("/{v}/images/json", self._list_images),
@@ -57,6 +59,8 @@ class Engine:
 
     async def _show(self, request: web.Request) -> web.Response:
         status = self.states[request.match_info["id"]]
+        if self.fails_inspections:
+            return web.json_response({"message": "too busy"}, status=500)
         if self.dropped_inspections:
             self.dropped_inspections -= 1
             assert request.transport is not None
@@ -78,6 +82,10 @@ class Engine:
             self.breaks = False
             assert request.transport is not None
             request.transport.abort()
+        return web.Response(status=204)
+
+    async def _kill(self, request: web.Request) -> web.Response:
+        self.states[request.match_info["id"]] = "exited"
         return web.Response(status=204)
 
     async def _image(self, _: web.Request) -> web.Response:
@@ -163,6 +171,16 @@ async def test_start_succeeds_if_docker_restarts_right_after_it(
     engine.dropped_inspections = 3  # aiohttp itself repeats a request once.
     assert (await runtime.start("t1")).pid == 7
     assert engine.starts == 1
+
+
+async def test_failed_start_leaves_no_container_running(
+    engine: Engine, runtime: DockerRuntime
+) -> None:
+    await runtime.prepare(make_run("t1", "t1", "image"))
+    engine.fails_inspections = True
+    with pytest.raises(RuntimeFailed, match="too busy"):
+        await runtime.start("t1")
+    assert (engine.starts, engine.states) == (1, {"t1": "exited"})
 
 
 async def test_engine_failure_is_not_blamed_on_the_image(
