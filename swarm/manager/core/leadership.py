@@ -224,7 +224,7 @@ class Leadership:
             return False
         return bool(self._changes) or (self._wake_at is not None and self._wake_at <= now)
 
-    def propose_pending(self, now_ns: int, out: list[Effect]) -> bool:
+    def propose_pending(self, now: float, now_ns: int, out: list[Effect]) -> bool:
         """Submit the reconciler's proposals to Raft. Return True if any was accepted."""
         proposed = False
         for proposal in list(self._proposals):
@@ -236,12 +236,12 @@ class Leadership:
             try:
                 index = self.consensus.propose(payload.SerializeToString())
             except EntryTooLarge as error:
-                # Drop the oversized proposal. A retry would produce an entry of the same size.
+                # Drop the proposal and pause, because the next pass may produce it again.
                 out.append(Notice(str(error)))
                 self._proposals.remove(proposal)
                 done = [api.Result()] * len(proposal.transactions)
                 self._reconciler.proposal_done(proposal.transactions, done, self.consensus.store)
-                self._wake_at = float("-inf")
+                self._wake_at = now + _RESTART_S
                 continue
             if index is None:
                 break

@@ -152,7 +152,7 @@ class ManagerCore:
                 self._on_applied(entry, out)
             self._forward_reports(now, out)
             self._update_leadership(now, now_ns, out, users_first)
-            if not self._propose_pending(now_ns, out):
+            if not self._propose_pending(now, now_ns, out):
                 break
         more = self._flush_sessions(now, out)
         if self._reconciler_wants_turn(now) or more:
@@ -436,7 +436,7 @@ class ManagerCore:
             if self.leading:
                 self._resigning = False
 
-    def _propose_pending(self, now_ns: int, out: list[fx.Effect]) -> bool:
+    def _propose_pending(self, now: float, now_ns: int, out: list[fx.Effect]) -> bool:
         """Submit waiting transactions to Raft. Return True if any entry was proposed."""
         proposed = False
         if not self.is_leader_ready:
@@ -454,7 +454,7 @@ class ManagerCore:
             self._proposer.mark_proposed(index, tokens)
             proposed = True
         if self._leadership is not None:
-            proposed |= self._leadership.propose_pending(now_ns, out)
+            proposed |= self._leadership.propose_pending(now, now_ns, out)
         return proposed
 
     def _flush_sessions(self, now: float, out: list[fx.Effect]) -> bool:

@@ -505,6 +505,8 @@ class TestBugsInTheManager:
         connect(managers, 1)
         assert "too large" in managers.pop_effects(1, fx.Notice)[0].text
         assert "too large" in join(managers, "m3")[0].refused
+        managers.run(0.5)
+        assert not managers.pop_effects(1, fx.Notice)
         monkeypatch.undo()
-        managers.run(0.2)
+        managers.run(0.7)
         assert managers[1].is_up("w")
