@@ -87,10 +87,6 @@ class _File:
     row: api.Secret | api.Config
 
 
-def needs_files(container: api.ContainerSpec) -> bool:
-    return bool(container.secrets or container.configs)
-
-
 def task_files(
     container: api.ContainerSpec, dependencies: Dependencies, values: Values, env: Sequence[str]
 ) -> tuple[TaskFile, ...]:

@@ -42,7 +42,7 @@ from swarm.worker.core.run import (
     task_run,
     why_forbidden,
 )
-from swarm.worker.core.secrets_configs import Dependencies, needs_files
+from swarm.worker.core.secrets_configs import Dependencies
 from swarm.worker.core.status import Failure, failure_of, image_command, next_status
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -128,7 +128,7 @@ class TaskStateMachine:
         self.withdrawn = spec is None
         # True if the task has ended and its container is gone, so it has no log and holds no image.
         self.is_discarded = False
-        # True once a manager has sent the task's secrets, which don't survive an agent restart.
+        # True once a manager has sent the task's secrets and registry login, which a restart loses.
         self.served = False
         # The task neither starts nor drains before this time, when its route has reached all nodes.
         self.routed_at: float | None = None
@@ -548,11 +548,6 @@ class TaskStateMachine:
         is_reachable = bool(self.task.addresses or self.spec.endpoint.ports)
         return is_reachable and self.status.state == api.TASK_STATE_RUNNING
 
-    @property
-    def _has_files(self) -> bool:
-        """True unless the task is waiting for its secrets and configs after a restart."""
-        return self.served or self.spec is None or not needs_files(self.spec.task.container)
-
     def _advance(self, now: float, now_ns: int) -> None:
         if self.routed_at is not None and now >= self.routed_at:
             self.routed_at = None
@@ -573,7 +568,7 @@ class TaskStateMachine:
 
     def _queue_next_step(self, now_ns: int) -> None:
         self._set_state(api.TASK_STATE_ACCEPTED, "accepted", now_ns)
-        if self.phase is Phase.NEW and self._has_files and self._networks is not None:
+        if self.phase is Phase.NEW and self.served and self._networks is not None:
             self.phase = Phase.PREPARE_QUEUED
             self._out.append(task_messages.AcquireLimit("prepare"))
         elif self.phase is Phase.CREATED and self._wants_start and self.routed_at is None:

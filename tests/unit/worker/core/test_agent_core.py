@@ -512,7 +512,6 @@ def test_only_an_unfinished_preparation_is_repeated(world):
     world.settle()
     world.containers["unfinished"] = world.containers["finished"]
     world.done.clear()
-    world.manager_up = False
     restart(world)
     assert [each.run.task_id for each in world.of(effects.Prepare)] == ["unfinished"]
 

@@ -209,6 +209,22 @@ def test_restarted_agent_awaits_secrets_before_preparing(world) -> None:
     assert [file.data for file in prepare.run.files] == [DATA]
 
 
+def test_restarted_agent_awaits_a_login_before_pulling(world) -> None:
+    """The spec doesn't say whether the service has a login."""
+    world.held = {effects.Prepare}
+    world.assign("t1", needs())
+    world.settle()
+    world.crash()
+    world.held, world.manager_up = set(), False
+    world.done.clear()
+    world.start()
+    world.pass_time(5)
+    assert not world.of(effects.Prepare)
+    world.manager_up = True
+    world.pass_time(30)
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
+
+
 def test_only_a_manager_can_say_that_a_config_is_gone(world) -> None:
     world.held = {effects.Prepare}
     world.receive(dependencies=api.Dependencies(configs=[api.Config(id="c")]))
