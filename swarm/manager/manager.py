@@ -43,6 +43,8 @@ log = logging.getLogger(__name__)
 _LATE_S = 0.1
 _EVENTS_PER_TURN = 64
 _SNAPSHOT_RETRY_S = 1.0
+# A session ends if its agent is this far behind, so that it can't fill the manager's memory.
+UNREAD_MESSAGES_MAX = 10_000
 
 
 class Recorder(Protocol):
@@ -363,10 +365,8 @@ class Manager:
                     future.set_result(effect)
             case fx.Changed():
                 self._on_changed(effect)
-            case fx.SessionSend(session_id, message, shared):
-                session = self._sessions.get(session_id)
-                if session is not None:
-                    session.outgoing.put_nowait(effect if shared or effect.is_large else message)
+            case fx.SessionSend():
+                self._send_to_agent(effect)
             case fx.SessionClose(session_id, reason):
                 session = self._forget_session(session_id)
                 if session is not None:
@@ -417,6 +417,15 @@ class Manager:
         self._role_changed = asyncio.Event()
         if self.metrics is not None:
             self.metrics.record_role(effect)
+
+    def _send_to_agent(self, send: fx.SessionSend) -> None:
+        session = self._sessions.get(send.session_id)
+        if session is None:
+            return
+        session.outgoing.put_nowait(send if send.shared or send.is_large else send.message)
+        if session.outgoing.qsize() >= UNREAD_MESSAGES_MAX:
+            self.close_session(session)
+            self._end_session(session, "the agent has too many unread messages")
 
     def _end_session(self, session: AgentSession, reason: str) -> None:
         session.close_reason = reason

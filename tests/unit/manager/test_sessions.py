@@ -1,12 +1,15 @@
 """Tests for the manager's bookkeeping of agent sessions."""
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
 import grpc.aio
 
+from swarm import api
+from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.store import Store
-from swarm.manager.manager import Manager
+from swarm.manager.manager import UNREAD_MESSAGES_MAX, Manager
 
 
 class NodeId(str):
@@ -23,7 +26,7 @@ class NodeId(str):
 
 
 def a_manager() -> Manager:
-    core = SimpleNamespace(store=Store(), raft_id=1, handle_all=lambda *_: [])
+    core = SimpleNamespace(store=Store(), raft_id=1, leading=False, handle_all=lambda *_: [])
     nothing = cast("Any", None)
     return Manager(cast("Any", core), nothing, "", grpc.aio.insecure_channel, nothing, nothing)
 
@@ -45,3 +48,13 @@ async def test_newest_session_of_a_node_is_used() -> None:
     assert manager.session_of("n1") is older
     manager.close_session(older)
     assert manager.session_of("n1") is None
+
+
+async def test_agent_that_never_reads_loses_its_session(monkeypatch) -> None:
+    manager = a_manager()
+    session = manager.open_session("n1")
+    sends = [SessionSend(session.session_id, api.ManagerMessage())] * 2 * UNREAD_MESSAGES_MAX
+    monkeypatch.setattr(manager.core, "handle_all", lambda *_: sends)
+    await asyncio.sleep(0)
+    assert manager.session_of("n1") is None
+    assert session.outgoing.qsize() == UNREAD_MESSAGES_MAX + 1
