@@ -126,9 +126,15 @@ def _failed_during_wait(view: View, service: api.Service, dependent: api.Service
     """Return True if the service's update has paused or rolled back since the wait began."""
     if is_paused(service):
         return service.meta.version > dependent.held_since_version
-    # The rollback wrote this row when it began. The service's row changes again when it ends.
-    row = view.revision_row(service.id, service.revision) if was_rolled_back(service) else None
-    return row is not None and row.meta.version > dependent.held_since_version
+    # A rollback writes a revision when it begins. Scaling adds others, and clears the status.
+    task = view.current_spec(service.id).task
+    for number in sorted(view.revisions_of_service(service.id), reverse=True):
+        row = view.revision_row(service.id, number)
+        if row is None or row.meta.version <= dependent.held_since_version or row.spec.task != task:
+            break
+        if was_rolled_back(service) or row.who == "reconciler":
+            return True
+    return False
 
 
 def _is_met(

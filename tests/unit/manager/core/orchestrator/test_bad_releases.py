@@ -206,6 +206,18 @@ def test_failed_update_of_a_dependency_holds_the_release(shop, action):
     assert shop.web_images() == ["web:2"]
 
 
+def test_scaling_a_rolled_back_dependency_releases_nothing(shop):
+    shop.deploy(2, failure_action=api.UPDATE_FAILURE_ACTION_ROLLBACK)
+    shop.end("api", api.TASK_STATE_FAILED)
+    shop.end("migrate", api.TASK_STATE_COMPLETE)
+    shop.cluster.scale(shop.running("api")[0].service_id, 2)
+    shop.cluster.pass_time(12)
+    assert (len(shop.running("api")), shop.web_images()) == (2, ["web:1"])
+    shop.deploy(2)
+    shop.cluster.pass_time(24)
+    assert shop.web_images() == ["web:2"]
+
+
 @pytest.mark.parametrize("rollback_s", [0, 12])
 def test_release_without_the_failed_update_goes_live(shop, rollback_s):
     """The second file changes no service, because the cluster has already rolled `api` back."""
