@@ -21,6 +21,7 @@ DOMAINS_PER_SERVICE_MAX = 50
 _ROUTERS = "traefik.http.routers."
 _SERVICES = "traefik.http.services."
 _SWITCHES = ("traefik.enable", "traefik.swarm.lbswarm", "traefik.docker.lbswarm")
+_NO_VIRTUAL_ADDRESS = "A domain needs a virtual address. Remove the endpoint mode dnsrr."
 _HOST = re.compile(r"host\([`\"]([^`\"]{1,253})[`\"]\)")
 
 
@@ -144,6 +145,14 @@ def find_missing_lbswarm(spec: api.ServiceSpec) -> str:
     return f"traefik.{provider}.lbswarm"
 
 
+def check_endpoint_mode(spec: api.ServiceSpec) -> None:
+    """Raise ValueError if Traefik would send a domain's requests to a missing virtual address."""
+    if spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR and read_domains(spec):
+        labels = _lower_labels(spec)
+        if any(key.endswith(".lbswarm") and labels[key] == "true" for key in labels):
+            raise ValueError(_NO_VIRTUAL_ADDRESS)
+
+
 def _build_labels(spec: api.ServiceSpec, port_by_domain: Mapping[str, int]) -> dict[str, str]:
     labels: dict[str, str] = {}
     for port in set(port_by_domain.values()):
@@ -178,7 +187,7 @@ def _check_reachable(spec: api.ServiceSpec) -> None:
     if is_job(spec):
         raise ValueError("A job can't have a domain. Use the mode replicated or global.")
     if spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR:
-        raise ValueError("A domain needs a virtual address. Remove the endpoint mode dnsrr.")
+        raise ValueError(_NO_VIRTUAL_ADDRESS)
     for network in spec.task.networks:
         if network.network_id in PREDEFINED:
             raise ValueError(

@@ -18,6 +18,7 @@ from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import ADDRESSES_PER_PORT_MAX, PORT_MAX, TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.networks import addresses_overlap, parse_host_ip
+from swarm.model.traefik.short_form import check_endpoint_mode
 from swarm.model.units import format_duration
 
 # A replica count above this limit is most likely a typo.
@@ -50,6 +51,7 @@ def check(spec: api.ServiceSpec) -> None:
     if spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
         raise InvalidRequest("rollback-failure-action must be pause or continue")
     _check_endpoint(spec.endpoint)
+    apply_rule(check_endpoint_mode, spec)
 
 
 def warnings_about(spec: api.ServiceSpec) -> list[str]:
