@@ -17,7 +17,7 @@ from swarm.model.cron import ever_matches
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import ADDRESSES_PER_PORT_MAX, PORT_MAX, TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
-from swarm.model.networks import addresses_overlap, parse_host_ip
+from swarm.model.networks import addresses_overlap, ingress_ports, parse_host_ip
 from swarm.model.traefik.short_form import check_endpoint_mode
 from swarm.model.units import format_duration
 
@@ -79,7 +79,18 @@ def warnings_about(spec: api.ServiceSpec) -> list[str]:
         *_canary_warnings(spec),
         *_autoscaling_warnings(spec),
         *_cronjob_warnings(spec),
+        *_isolation_warnings(spec),
     ]
+
+
+def _isolation_warnings(spec: api.ServiceSpec) -> list[str]:
+    networks = spec.task.networks
+    is_internal = networks and all(network.internal for network in networks)
+    text = (
+        "The published port lets the service reach the internet, although its networks are "
+        "internal. To prevent this, remove the port."
+    )
+    return [text] if is_internal and ingress_ports(spec.endpoint.ports) else []
 
 
 def _autoscaling_warnings(spec: api.ServiceSpec) -> list[str]:

@@ -348,3 +348,11 @@ def test_domain_keeps_its_virtual_address() -> None:
         check(service)
     service.annotations.labels["traefik.swarm.lbswarm"] = "false"
     check(service)
+
+
+def test_port_on_only_internal_networks_gets_a_warning() -> None:
+    port, internal = "endpoint { ports { target_port: 80 } }", "networks { internal: true }"
+    [warning] = warnings_about(spec(f"{port} task {{ {internal} }}"))
+    assert "reach the internet" in warning
+    for text in (port, f"task {{ {internal} }}", f"{port} task {{ {internal} networks {{}} }}"):
+        assert not warnings_about(spec(text))
