@@ -99,6 +99,15 @@ def test_second_run_on_another_client_changes_nothing(managers, monkeypatch):
         os.umask(umask)
 
 
+def test_older_swarmctl_does_not_downgrade_an_addon(managers, monkeypatch):
+    version = "swarm.client.operations.addons.addon.VERSION"
+    for newer in ("0.9.0", "0.10.0+g1"):
+        monkeypatch.setattr(version, newer)
+        managers.run(*HTTPS, "--yes")
+    monkeypatch.setattr(version, "0.9.0")
+    assert "has the version 0.10.0, and" in managers.refuse(*HTTPS, "--yes")
+
+
 def test_values_are_kept_until_they_are_emptied(managers):
     email, proxies = "DOMAIN_EMAIL=a@example.com", "TRUSTED_PROXIES=10.1.0.0/16,10.2.0.1"
     managers.run(*HTTPS, "--yes", email)

@@ -13,14 +13,18 @@ from tempfile import TemporaryDirectory
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.machines.software import read_shipped_files
+from swarm.client.machines.upgrades import release_of
 from swarm.client.operations.builds import read_file
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import as_swarm_error, read_stack
 from swarm.compose.dialect import Dialect
 from swarm.compose.stack import Stack
+from swarm.version import VERSION
 
 # This label holds the add-on's name. Labels such as swarm.addon.DOMAIN_EMAIL hold its values.
 _LABEL = "swarm.addon"
+# This label holds the version of the swarmctl that has deployed the add-on, without its commit.
+_VERSION_LABEL = f"{_LABEL}.version"
 # This is enough for several root certificates.
 _VALUE_LENGTH_MAX = 16 << 10
 
@@ -84,7 +88,7 @@ class Deployed:
 
 
 def find_deployed(client: Client, addon: Addon) -> Deployed | None:
-    """Return None if the stack doesn't exist. Raise SwarmError if another stack has its name."""
+    """Return None if the stack doesn't exist. Raise SwarmError if we must not replace it."""
     specs = [view.spec for view in services_of(client, addon.stack)]
     if not specs:
         return None
@@ -92,6 +96,11 @@ def find_deployed(client: Client, addon: Addon) -> Deployed | None:
     specs = [spec for spec in specs if not spec.confined]
     for labels in (spec.annotations.labels for spec in specs):
         if labels.get(_LABEL) == addon.name:
+            if release_of(version := labels.get(_VERSION_LABEL, "")) > release_of(VERSION):
+                raise SwarmError(
+                    f"The add-on {addon.name} has the version {version}, and this swarmctl would "
+                    "downgrade it. Use a newer swarmctl."
+                )
             values = {key: labels.get(f"{_LABEL}.{key}", "") for key in addon.variables}
             return Deployed(_drop_empty(values), is_manual=False)
     containers = [spec.task.container for spec in specs]
@@ -139,6 +148,7 @@ def open_stack(addon: Addon, values: Values) -> Generator[Stack]:
         with as_swarm_error():
             stack = read_stack(loader.load(addon.paths[:1], name=addon.stack), addon.stack)
         labels = {_LABEL: addon.name} | {f"{_LABEL}.{key}": values[key] for key in values}
+        labels[_VERSION_LABEL] = VERSION.partition("+")[0]
         for spec in stack.services:
             spec.annotations.labels.update(labels)
         yield stack
