@@ -138,6 +138,7 @@ class DeploymentMonitor:
         progress = self.progress_by_name[state.name]
         running = next(iter(_of_current_spec(state, state.running_tasks)), None)
         message = timeout_message(state.name, progress, timeout_s)
+        message = " ".join([message, *_describe_old_tasks(state)])
         if any(other.view.waits_for for other in states):
             message += "\nThe timeout cancels nothing, so the new version can still go live."
         return self.build_error(state, message, _last_ended(state) or running)
@@ -311,15 +312,7 @@ def _describe_pause(state: ServiceState) -> str:
     reason = reason_of(service.update)
     if service.update.state == api.UPDATE_STATE_ROLLBACK_PAUSED:
         return f"service rollback paused: {reason}. See `swarmctl service ps {name}`."
-    parts = [f"service update paused: {reason}."]
-    old = sum(
-        is_desired_running(task) and task.revision != service.task_revision
-        for task in state.running_tasks
-    )
-    if old:
-        parts.append(
-            f"{old} {'task still runs' if old == 1 else 'tasks still run'} the old version."
-        )
+    parts = [f"service update paused: {reason}.", *_describe_old_tasks(state)]
     if service.previous_revision:
         parts.append(f"Undo the update with `swarmctl service rollback {name}`.")
         if stack := stack_of(state.view.spec.annotations.labels):
@@ -327,6 +320,15 @@ def _describe_pause(state: ServiceState) -> str:
     else:
         parts.append(f"See `swarmctl service ps {name}`.")
     return " ".join(parts)
+
+
+def _describe_old_tasks(state: ServiceState) -> Iterator[str]:
+    old = sum(
+        is_desired_running(task) and task.revision != state.view.service.task_revision
+        for task in state.running_tasks
+    )
+    if old:
+        yield f"{old} {'task still runs' if old == 1 else 'tasks still run'} the old version."
 
 
 def _of_current_spec(state: ServiceState, tasks: Iterable[api.Task]) -> list[api.Task]:

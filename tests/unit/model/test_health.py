@@ -264,3 +264,13 @@ def test_wrong_clock_of_the_client_changes_no_trial(shop, clock_ahead_s):
     began = shop.now
     assert shop.wait(clock_ahead_s) == (True, "")
     assert shop.now - began == 30
+
+
+def test_timeout_says_that_the_old_version_still_runs(shop: Shop) -> None:
+    spec = service("web")
+    spec.replicated.replicas = 3
+    shop.release(spec)
+    spec.task.resources.reservations.nano_cpus = 8 * CPU
+    _, error = shop.release(spec)
+    assert "is not ready after" in error
+    assert "3 tasks still run the old version." in error
