@@ -14,7 +14,7 @@ from pathlib import Path
 
 from swarm.client import SwarmError
 from swarm.local import cluster as clusters
-from swarm.local import members, processes
+from swarm.local import members, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.failover import MANAGERS, WORKERS, Failover
 from swarm.local.record import LocalCluster
@@ -54,6 +54,8 @@ def main() -> int:
 
 
 def _run_quickstart(folder: Path, runtime: str) -> None:
+    if record.exists(folder):
+        _say(f"Removing the earlier cluster in {folder}, with its services and volumes")
     clusters.clear(folder)
     try:
         cluster = clusters.up(folder, MANAGERS, WORKERS, _choose_runtime(runtime), _say)
