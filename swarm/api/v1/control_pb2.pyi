@@ -180,7 +180,7 @@ class ServiceView(_message.Message):
     desired_tasks: _builtins.int
     """The replica count, or for a global service the number of nodes that should run a task."""
     completed_tasks: _builtins.int
-    """The number of completed tasks in a job's current run. It is 0 for other services."""
+    """The number of completed tasks in the current run of a job or a migration, or else 0."""
     spec_created_at_ns: _builtins.int
     """When the current spec was written. For a job without a schedule, its last run started then."""
     no_node: _builtins.str

@@ -81,6 +81,9 @@ def _format_replicas(view: api.ServiceView) -> str:
     if view.spec.HasField("global_job"):
         total = view.desired_tasks + view.completed_tasks
         return f"{text} ({view.completed_tasks}/{total} completed)"
+    if view.completed_tasks:
+        total = max(view.desired_tasks, view.completed_tasks)
+        return f"{text} ({view.completed_tasks}/{total} completed)"
     maximum = view.spec.task.placement.max_replicas_per_node
     is_replicated = mode_name(view.spec) == "replicated"
     return f"{text} (max {maximum} per node)" if maximum and is_replicated else text

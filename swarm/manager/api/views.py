@@ -2,7 +2,7 @@
 
 from swarm import api
 from swarm.manager.core.criteria import is_left_as_is, is_on_down_node
-from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
+from swarm.manager.core.orchestrator.depends_on import describe_wait, is_migration, waited_for
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, redacted
 from swarm.manager.core.transfers.drains import find_unmoved
@@ -59,7 +59,7 @@ def service_view(service: api.Service, store: Store, *, short: bool = False) -> 
             answer.previous_spec.CopyFrom(previous)
     row = store.revision_row(service.id, service.revision)
     answer.spec_created_at_ns = row.meta.created_at_ns if row is not None else 0
-    if is_job(answer.spec):
+    if is_job(answer.spec) or is_migration(store, service):
         answer.completed_tasks = store.completed_slots(
             service.id, service.task_revision, service.run.number
         )

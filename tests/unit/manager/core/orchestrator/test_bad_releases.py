@@ -3,6 +3,8 @@
 import pytest
 
 from swarm import api
+from swarm.cli.service.list import _format_replicas
+from swarm.manager.api.views import service_view
 from swarm.manager.core.validate import stack
 from swarm.model.updates import is_paused
 from tests.support.small_cluster import CPU
@@ -204,6 +206,15 @@ def test_failed_update_of_a_dependency_holds_the_release(shop, action):
     shop.deploy(2, failure_action=action)
     shop.cluster.pass_time(12)
     assert shop.web_images() == ["web:2"]
+
+
+@pytest.mark.parametrize("state", [api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED])
+def test_list_tells_a_finished_migration_from_a_failed_one(shop, state):
+    shop.deploy(2)
+    [task], store = shop.running("migrate"), shop.cluster.store
+    shop.cluster.report(task, state)
+    shown = _format_replicas(service_view(store.service(task.service_id), store))
+    assert (shown == "0/1 (1/1 completed)") == (state == api.TASK_STATE_COMPLETE)
 
 
 def test_scaling_a_rolled_back_dependency_releases_nothing(shop):
