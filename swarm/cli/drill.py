@@ -148,11 +148,11 @@ def _wrap(head: str, text: str) -> str:
 
 def _summarize(losses: Sequence[api.Loss]) -> str:
     counts = Counter(loss.result for loss in losses)
-    survived = len(losses) - counts[api.DRILL_RESULT_STAYS_DOWN]
+    restores = counts[api.DRILL_RESULT_NEEDS_RESTORE]
+    survived = len(losses) - counts[api.DRILL_RESULT_STAYS_DOWN] - restores
     exceptions = [
         f"{count} with {what}"
         for count, what in (
-            (counts[api.DRILL_RESULT_NEEDS_RESTORE], "a restore"),
             (counts[api.DRILL_RESULT_GAP], "a gap"),
             (counts[api.DRILL_RESULT_ACCEPTED], "accepted findings"),
         )
@@ -160,4 +160,5 @@ def _summarize(losses: Sequence[api.Loss]) -> str:
     ]
     noun = "loss" if len(losses) == 1 else "losses"
     remark = f", {' and '.join(exceptions)}" if exceptions else ""
-    return f"The cluster survives {survived} of {len(losses)} {noun}{remark}."
+    rest = f" {restores} would need a restore, which loses the newer writes." if restores else ""
+    return f"The cluster survives {survived} of {len(losses)} {noun}{remark}.{rest}"

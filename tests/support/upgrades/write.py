@@ -87,6 +87,7 @@ RELEASE=1 swarmctl stack deploy -c compose.yaml --detach=false shop
 RELEASE=2 swarmctl stack deploy -c compose.yaml --detach=false shop
 swarmctl exec shop_db.1 sh -c 'echo three books >/data/orders'
 swarmctl volume backup --to spare shop_data
+swarmctl stack backup shop
 swarmctl swarm unlock-key --quiet >unlock-key
 swarmctl cluster backup --passphrase-file passphrase swarm.backup
 swarmctl config create after-backup motd

@@ -312,6 +312,7 @@ def test_drill_with_a_restore_fails_only_if_strict(
     request.getfixturevalue("manager")
     shown = request.getfixturevalue("swarmctl")("drill", *flags)
     assert (shown.code, shown.out.splitlines()[1]) == (code, "n2     needs a restore   Why.")
+    assert "survives 0 of 1 loss. 1 would need a restore" in shown.out
 
 
 def test_cluster_backup_continues_after_a_failure(answers, manager, swarmctl):
