@@ -7,6 +7,7 @@ its jobs don't run again, because an old migration can damage a newer schema.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 from swarm import api
@@ -17,6 +18,7 @@ from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.validate import releases, service, stack
 from swarm.manager.core.validate.release_result import one_shot_names, result_of
 from swarm.model.health import Phase, judge_service
+from swarm.model.login import Login
 from swarm.model.messages import copy_with
 from swarm.model.networks import overlay_networks_of
 from swarm.model.reference import parse
@@ -156,23 +158,14 @@ def _restore_service(
 def _find_login(view: View, stack_name: str, spec: api.ServiceSpec) -> str:
     """Return the newest login that the service has had for its image's registry, or ""."""
     name = spec.annotations.name
-    earlier = [
-        (release.registry_auths[name], view.spec(entry.service_id, entry.revision))
-        for release in view.releases_of(stack_name)
-        if name in release.registry_auths
-        for entry in release.services
-        if entry.name == name
-    ]
-    if (row := view.service_by_name(name)) and row.registry_auth:
-        earlier.append((row.registry_auth, view.current_spec(row.id)))
-    for login, used_with in reversed(earlier):
-        if used_with is not None and _registry_of(used_with) == _registry_of(spec):
-            return login
+    headers = [release.registry_auths.get(name, "") for release in view.releases_of(stack_name)]
+    if row := view.service_by_name(name):
+        headers.append(row.registry_auth)
+    for header in reversed(headers):
+        with suppress(ValueError):
+            if Login.from_header(header, parse(spec.task.container.image).domain):
+                return header
     return ""
-
-
-def _registry_of(spec: api.ServiceSpec) -> str:
-    return parse(spec.task.container.image).domain
 
 
 def _is_settled(view: View, row: api.Service, *, is_one_shot: bool) -> bool:

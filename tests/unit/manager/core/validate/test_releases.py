@@ -21,6 +21,7 @@ from swarm.manager.core.validate import (
     volumes,
 )
 from swarm.manager.core.validate.networks import remove as remove_network
+from swarm.model.login import Login
 from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.tasks import is_terminal
@@ -646,14 +647,19 @@ def test_update_that_replaces_no_task_blocks_no_dependent(shop):
 
 
 def test_rollback_restores_the_newest_login_of_a_registry(shop):
-    shop.deploy(spec("web", "a.test/v1"), registry_auths={"web": "expired"})
-    shop.deploy(spec("web", "a.test/v2"), registry_auths={"web": "login-a"})
-    shop.deploy(spec("web", "b.test/v3"), registry_auths={"web": "login-b"})
-    shop.deploy(spec("db"), prune=True)
-    for number, login in ((1, "login-a"), (3, "login-b")):
+    expired = Login("ann", "old").to_header("a.test")
+    for_a, for_b = map(Login("ann", "new").to_header, ("a.test", "b.test"))
+    shop.deploy(spec("web", "a.test/v1"), registry_auths={"web": expired})
+    shop.deploy(spec("web", "a.test/v2"), registry_auths={"web": for_a})
+    shop.deploy(spec("web", "b.test/v3"), registry_auths={"web": for_b})
+    # The service keeps the other registry's login, as after an automatic rollback.
+    shop.deploy(spec("web", "a.test/v2"))
+    shop.deploy(spec("db"), registry_auths={"db": "malformed"}, prune=True)
+    for number, login in ((1, for_a), (3, for_b)):
         shop.rollback(to=number)
         assert shop.store.service_by_name("web").registry_auth == login
-    assert "login-" not in str([*releases.history(shop.store, "shop", shop.now_ns)])
+    shop.rollback(to=5)
+    assert for_a not in str([*releases.history(shop.store, "shop", shop.now_ns)])
 
 
 def test_release_has_no_logins_while_old_managers_remain(shop):
