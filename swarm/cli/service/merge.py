@@ -131,7 +131,8 @@ def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -
     gone = {(_target(port), port.host_ip) for port in chain(*removed)}
     kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))
     by_text = {_port_text(port): port for port in kept}
-    for port in chain(*added):
+    # A port that is added for both 0.0.0.0 and [::] is open for IPv6, so that entry comes last.
+    for port in sorted(chain(*added), key=lambda port: not port.ipv4_only):
         by_text.setdefault(_port_text(port), port).ipv4_only = port.ipv4_only
     return [by_text[text] for text in sorted(by_text)]
 

@@ -323,6 +323,12 @@ def test_update_of_ports() -> None:
     assert [p.published_port for p in same.endpoint.ports] == [8080]
 
 
+@pytest.mark.parametrize("hosts", ["0.0.0.0", "0.0.0.0 [::]", "[::] 0.0.0.0"])
+def test_port_added_for_both_families_keeps_ipv6(hosts: str) -> None:
+    spec = changed("-p 80:80", *(f"--publish-add={host}:80:80" for host in hosts.split()))
+    assert [port.ipv4_only for port in spec.endpoint.ports] == ["[::]" not in hosts]
+
+
 def test_update_of_mounts_replaces_by_target() -> None:
     spec = changed(
         "--mount src=a,dst=/a --mount src=b,dst=/b",
