@@ -29,7 +29,7 @@ class Chosen:
     partly: bool
     # The file's other services, including those of inactive profiles.
     unselected: tuple[str, ...]
-    # The same, without those of inactive profiles.
+    # The same, without those of inactive profiles and those that depend on the whole selection.
     skipped: tuple[str, ...]
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
@@ -63,7 +63,11 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     meant = _with_dependencies(selection.services or enabled, enabled)
     kept, notes = _without_providers({name: enabled[name] for name in enabled if name in meant})
     unselected = tuple(name for name in every if name not in meant)
-    skipped = tuple(name for name in enabled if name not in meant)
+    skipped = tuple(
+        name
+        for name in enabled
+        if name not in meant and not _with_dependencies([name], enabled) >= meant
+    )
     return Chosen(kept, notes, bool(selection.services), unselected, skipped)
 
 

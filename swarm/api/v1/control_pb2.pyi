@@ -2468,7 +2468,7 @@ class DeployStackRequest(_message.Message):
 
     @_builtins.property
     def skipped_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of `unselected_services` that a deployment of the whole file would create."""
+        """Those of `unselected_services` that the deployed services may need."""
 
     def __init__(
         self,
