@@ -6,12 +6,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from swarm import api
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
-from swarm.manager.core.volumes.groups import can_back_up, data_of_service, find_lead_writer
+from swarm.manager.core.volumes.groups import (
+    can_back_up,
+    data_of_service,
+    find_lead_writer,
+    group_of,
+)
 from swarm.manager.core.volumes.policy import Policy, default_target, is_excluded, policy_of
 from swarm.model.cron import second_time_ns
 from swarm.model.settings import BACKUP, NO_BACKUP
@@ -30,6 +36,10 @@ def judge_coverage(view: View, record: api.VolumeRecord, now_ns: int) -> api.Cov
     """Return the state of the backups of one volume or folder."""
     spec, status = find_lead_writer(view, record), record.backup
     policy = policy_of_data(view, record, spec)
+    # Finding the group is slow, and the schedule matters only for an old backup.
+    since_ns = status.last.taken_at_ns or status.planned_at_ns or now_ns
+    if policy is not None and policy.schedule and now_ns >= since_ns + _RECENT_NS:
+        policy = replace(policy, schedule=_schedule_of_group(view, record) or policy.schedule)
     what = describe_data(view, record.name)
     coverage = _judge_status(view, status, policy, now_ns)
     coverage.name, coverage.alias = record.name, alias_of(view, record.name)
@@ -94,6 +104,13 @@ def is_current(view: View, status: api.BackupStatus) -> bool:
     """Return False if the cluster was restored since. The old one may have made later backups."""
     # 0.2.0 has stored no incarnation, and a cluster begins with the first one.
     return (status.incarnation or 1) == (view.incarnation or 1)
+
+
+def _schedule_of_group(view: View, record: api.VolumeRecord) -> str:
+    """Return the schedule that starts the data's backups. Another service's label may set it."""
+    lead = group_of(view, [record.name], record.node_id).lead
+    policy = policy_of(view, lead.spec) if lead is not None else None
+    return policy.schedule if policy is not None else ""
 
 
 def _judge_status(

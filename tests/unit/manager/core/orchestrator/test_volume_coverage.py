@@ -310,3 +310,13 @@ def test_overdue_backup_becomes_a_problem(cluster, schedule, hours, is_overdue) 
     names = [one.name for one in tracker.list_problems() if "is overdue" in one.text]
     assert names == (["cluster", "db"] if is_overdue else [])
     assert not judge(cluster, planned_at_ns=1).problem
+
+
+@pytest.mark.parametrize(("days", "is_overdue"), [(3, False), (15, True)])
+def test_backup_is_overdue_by_the_schedule_of_its_group(cluster, days, is_overdue) -> None:
+    add_target(cluster, schedule="@daily")
+    start(cluster, "db", named(with_volume(cluster)))
+    reader = named(mounting(cluster, "data:ro"), "dump")
+    start(cluster, "dump", labelled(reader, BACKUP_SCHEDULE.label, "@weekly"))
+    coverage = judge(cluster, days * 24 * NS_PER_HOUR, planned_at_ns=1)
+    assert ("is overdue" in coverage.problem, coverage.is_recent) == (is_overdue, not is_overdue)
