@@ -176,7 +176,8 @@ class _Data:
     def _stays_at(self, path: str) -> bool:
         before, after = _mount_over(self._old_mounts, path), _mount_over(self._new_mounts, path)
         if after and self._name_of(after) == self.record.name and not (before and before.source):
-            return _is_at(after, path) and after.volume_subpath == self.writer.subpath
+            old, new = map(posixpath.normpath, (self.writer.subpath, after.volume_subpath))
+            return _is_at(after, path) and old == new
         if before and self._name_of(before) == self.record.name:
             return after is not None and self._locate(after, path) == self._locate(before, path)
         if not self.record.service_id or self._is_renamed:

@@ -78,6 +78,7 @@ def test_hiding_data_is_refused_until_it_is_given_up(before, after) -> None:
         ("data:/x /x/y", "data:/x /x/y /z"),
         ("data:/d", "data:/d /d/tmp"),
         ("data:/x:one data:/d:two", "data:/x:one data:/d:two log:/y"),
+        ("data:/d:one", "data:/d:one/"),
         ("data-1:/d", "data-{{.Task.Slot}}:/d"),
     ],
 )
