@@ -125,6 +125,8 @@ def check_request(view: View, transaction: api.Transaction) -> None:
 
 
 def _check_writers(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
+    if old.task.placement.max_replicas_per_node == new.task.placement.max_replicas_per_node == 1:
+        return
     is_scaled = old.replicated.replicas == 1 < new.replicated.replicas
     if not is_scaled or MULTI_WRITER.value_in(new) or AUTOSCALE_MAX.label in old.annotations.labels:
         return

@@ -19,6 +19,8 @@ from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.volumes import is_local_volume, writable_sources
 
 SHARING_HINT = f"If the program can share its files, add the label {MULTI_WRITER.label}=true."
+_OWN_DATA_HINT = "If each replica needs its own data, set --replicas-max-per-node 1"
+_SCALING_HINT = f"{_OWN_DATA_HINT} in an earlier update. {SHARING_HINT}"
 _ROLLBACK_HINT = "Instead of a rollback, update it to the older settings with one replica."
 
 
@@ -26,18 +28,24 @@ def check_scaling(
     view: View, old: api.ServiceSpec, new: api.ServiceSpec, *, is_rollback: bool = False
 ) -> None:
     """Raise InvalidRequest if an update gives a volume with one writer several writers."""
-    if most_replicas(new) <= 1 or most_replicas(old) > 1 or MULTI_WRITER.value_in(new):
+    if most_replicas(new) <= 1 or MULTI_WRITER.value_in(new):
         return
     name = new.annotations.name
-    was_single = records.records_written_by(view, name, 1) and not records.records_written_by(
-        view, name, 2
-    )
+    was_single = _has_only_first_written(view, name)
+    lifts_limit = _has_own_nodes(old) and not _has_own_nodes(new)
+    if most_replicas(old) > 1 and not (lifts_limit and was_single):
+        return
+    # If the update waits or pauses, the new replicas start with an older spec.
+    service = view.service_by_name(name)
+    stable = view.spec(service.id, service.stable_revision) if service else None
+    if all(map(_has_own_nodes, (old, new, stable or old))):
+        return
     before = _common_data(view, old) if old.replicated.replicas or was_single else []
     for volume in filter(before.__contains__, _common_data(view, new)):
         raise FailedPrecondition(
             f"Service {name} can't have {most_replicas(new)} replicas, because all of them "
             f"would write to {describe_data(view, volume)}. That destroys a database. "
-            f"{_ROLLBACK_HINT if is_rollback else SHARING_HINT}"
+            f"{_ROLLBACK_HINT if is_rollback else _SCALING_HINT}"
         )
 
 
@@ -68,11 +76,14 @@ def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
         return
     volumes, common = _written_volumes(spec), _common_data(view, spec)
     replicas = most_replicas(spec) or spec.replicated_job.max_concurrent
-    if common and replicas > 1:
+    if common and replicas > 1 and not _has_own_nodes(spec):
         yield (
             f"{replicas} replicas write to {describe_data(view, common[0])}. Replicas on one node "
-            f"share its files, and each other node has separate files. {SHARING_HINT}"
+            f"share its files, and each other node has separate files. {_OWN_DATA_HINT}. "
+            f"{SHARING_HINT}"
         )
+    elif common and replicas > 1 and _has_only_first_written(view, spec.annotations.name):
+        yield f"The data of {describe_data(view, common[0])} isn't copied to the new replicas."
     rows = records.records_written_by(view, spec.annotations.name, 1)
     data = [*volumes, *common, *(row.name for row in rows if row.service_id)]
     if data and api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order):
@@ -87,6 +98,16 @@ def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
                 f"Service {twin} runs the same program on volume {volume}, so both write to it. "
                 f"If you have renamed the service, remove {twin}. {SHARING_HINT}"
             )
+
+
+def _has_own_nodes(spec: api.ServiceSpec) -> bool:
+    """Return True if each replica has a node to itself, and so its own local volumes."""
+    return spec.task.placement.max_replicas_per_node == 1
+
+
+def _has_only_first_written(view: View, service_name: str) -> bool:
+    first, second = (records.records_written_by(view, service_name, slot) for slot in (1, 2))
+    return bool(first) and not second
 
 
 def _written_volumes(spec: api.ServiceSpec) -> list[str]:

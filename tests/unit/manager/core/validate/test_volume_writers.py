@@ -83,6 +83,53 @@ def test_service_that_starts_with_several_writers_scales() -> None:
     assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1}
 
 
+def on_own_nodes(spec: api.ServiceSpec) -> api.ServiceSpec:
+    spec.task.placement.max_replicas_per_node = 1
+    return spec
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        on_own_nodes(db("data:/d", replicas=2)),
+        db("data:/d", replicas=None),
+        db("data-{{.Task.Slot}}:/d", replicas=2),
+    ],
+)
+def test_replicas_with_their_own_volumes_get_no_warning(spec) -> None:
+    cluster = DataCluster()
+    assert "volume" not in warn(cluster, spec)
+    cluster.deploy(spec)
+    assert "volume" not in warn(cluster, spec)
+
+
+def test_one_writer_scales_once_it_has_a_node_to_itself() -> None:
+    cluster, spec = running("data:/d"), on_own_nodes(db("data:/d", replicas=5))
+    with pytest.raises(InvalidRequest, match="in an earlier update"):
+        cluster.deploy(spec)
+    cluster.deploy(on_own_nodes(db("data:/d")))
+    assert "isn't copied" in warn(cluster, spec)
+    cluster.deploy(spec)
+    assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1, "": 3}
+
+
+def test_limit_of_an_unfinished_update_allows_no_scaling() -> None:
+    cluster, spec = running("data:/d"), on_own_nodes(with_new_image(1))
+    spec.update.monitor_ns = 10**11
+    cluster.deploy(spec)
+    spec.replicated.replicas = 5
+    with pytest.raises(InvalidRequest, match="can't have 5 replicas"):
+        cluster.deploy(spec)
+
+
+def test_lifted_limit_cannot_add_a_second_writer() -> None:
+    cluster = DataCluster()
+    cluster.remove_node("b")
+    cluster.deploy(on_own_nodes(db("data:/d", replicas=2)))
+    with pytest.raises(InvalidRequest, match="--replicas-max-per-node 1"):
+        cluster.deploy(db("data:/d", replicas=2))
+
+
 def test_folder_on_shared_storage_may_get_more_writers() -> None:
     running("/srv:/d").deploy(labelled(db("/srv:/d", replicas=2), SHARED_VOLUMES.label, "/srv"))
 
