@@ -36,12 +36,19 @@ def describe_release(client: Client, request: api.CreateTransferRequest, number:
     """Say which release ran at the backup, and how to return to it if another one runs now."""
     if not number:
         return []
-    text, known = f"Release {number} of {request.stack} ran when the backup was taken.", list[int]()
+    text = f"Release {number} of {request.stack} ran when the backup was taken."
+    # A rollback gives a new number to the services of an earlier release.
+    origin_by_number: dict[int, int] = {}
     with suppress(NotFoundError):
-        known = [view.release.number for view in client.stacks.history(request.stack)]
-    if number in known[:-1] and not request.as_name:
+        for view in client.stacks.history(request.stack):
+            source = view.release.rollback_to or view.release.number
+            origin_by_number[view.release.number] = origin_by_number.get(source, source)
+    if request.as_name or number not in origin_by_number:
+        return [text]
+    current = max(origin_by_number)
+    if origin_by_number[number] != origin_by_number[current]:
         text += (
-            f" Release {known[-1]} runs now. To return to the old one too, run "
+            f" Release {current} runs now. To return to the old one too, run "
             f"`swarmctl stack rollback --to {number} {request.stack}`."
         )
     return [text]

@@ -123,6 +123,17 @@ def test_stack_restore_says_everything_before_it_asks(answers, manager, swarmctl
         assert text in shown.err
 
 
+@pytest.mark.parametrize(
+    ("rollbacks", "is_offered"),
+    [([0], False), ([0, 0, 1], False), ([0, 0, 1, 0, 3], False), ([0, 0, 1, 2], True)],
+)
+def test_restore_offers_no_rollback_to_what_runs(answers, manager, swarmctl, rollbacks, is_offered):
+    answers.set_parts(restore_of("db"))
+    releases = [{"release": {"number": n, "rollback_to": to}} for n, to in enumerate(rollbacks, 1)]
+    answers["StackHistory"] = api.StackHistoryResponse(releases=releases)
+    assert ("stack rollback" in swarmctl("stack", "restore", "blog").err) == is_offered
+
+
 def test_stack_restore_takes_the_backup_that_it_showed(answers, manager, swarmctl):
     answers.set_parts(restore_of("db"), restore_of("files"))
     shown = swarmctl("stack", "restore", "--force", "blog")
