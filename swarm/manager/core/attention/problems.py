@@ -8,7 +8,7 @@ from itertools import islice
 
 from swarm import api
 from swarm.manager.core.criteria import criteria_of, is_global_without_tasks
-from swarm.manager.core.membership.quorum import count_voters
+from swarm.manager.core.membership.quorum import advise_on_managers, count_voters
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.root_rotation import find_awaited
 from swarm.manager.core.scheduler.explain import explain_counts
@@ -200,10 +200,9 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
 def _examine_quorum(view: View) -> Iterator[api.Problem]:
     voters = count_voters(view)
     if voters.total > 1 and voters.spare <= 0:
-        remedy = "Bring the others back." if voters.up < voters.total else "Add a third manager."
         text = (
             f"The quorum is at risk. {voters.up} of {voters.total} managers are up. If one more "
-            f"fails, nothing can be changed and no task is replaced. {remedy}"
+            f"fails, nothing can be changed and no task is replaced. {advise_on_managers(voters)}"
         )
         yield _warning("quorum", text, NODE_PATIENCE_NS)
 

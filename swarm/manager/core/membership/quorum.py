@@ -16,6 +16,18 @@ class Voters(NamedTuple):
         return self.up - (self.total // 2 + 1)
 
 
+def advise_on_managers(voters: Voters) -> str:
+    """Say how to get at least three managers that are all up. Return "" if that is so."""
+    if voters.up < voters.total:
+        return (
+            "Bring back the managers that are down. To replace one, run `swarmctl node demote "
+            "NODE`, and then `swarmctl node add --role manager ssh://USER@HOST`."
+        )
+    if voters.total < 3:
+        return "Run three managers. Promote a worker with `swarmctl node promote NODE`."
+    return ""
+
+
 def count_voters(view: View, lost_node_ids: Container[str] = ()) -> Voters:
     """Count the voting managers, and those whose node is neither down nor lost."""
     node_ids = [member.node_id for member in view.voters()]

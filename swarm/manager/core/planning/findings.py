@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from swarm import api
-from swarm.manager.core.membership.quorum import count_voters
+from swarm.manager.core.membership.quorum import advise_on_managers, count_voters
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
@@ -74,16 +74,10 @@ class Aftermath:
             f"The managers lose their quorum, because {voters.up} of {voters.total} "
             f"{'is' if voters.up == 1 else 'are'} left. Nothing can be changed"
             + (f", and the lost tasks of {names} aren't replaced." if names else "."),
-            self._advise_on_quorum(voters.total),
+            advise_on_managers(count_voters(self.before))
+            or "Place the managers so that fewer than half of them can fail together.",
         )
         return [quorum, *findings]
-
-    def _advise_on_quorum(self, total: int) -> str:
-        if count_voters(self.before).up < total:
-            return "Bring back the managers that are down."
-        if total < 3:
-            return "Run three managers. Promote a worker with `swarmctl node promote NODE`."
-        return "Place the managers so that fewer than half of them can fail together."
 
     def _spec_of(self, service: api.Service) -> api.ServiceSpec:
         return self.before.current_spec(service.id)

@@ -324,10 +324,10 @@ def test_quorum_without_a_spare_manager_is_a_warning(cluster, ops):
         return ops.texts()
 
     assert not promote(1, "a")
-    assert promote(2, "b")[0].endswith("Add a third manager.")
+    assert promote(2, "b")[0].endswith("`swarmctl node promote NODE`.")
     assert not promote(3, "c")
     cluster.say_goodbye("c")
-    assert ops.texts()[-1].endswith("Bring the others back.")
+    assert ops.texts()[-1].endswith("`swarmctl node add --role manager ssh://USER@HOST`.")
 
 
 def test_drill_warns_until_the_next_drill(cluster, ops):

@@ -221,7 +221,9 @@ def test_losses_come_on_top_of_what_is_down(cluster):
     assert "Short of tasks already: web." in short
     losses = drill(cluster)
     assert [*losses] == ["b", "c"]
-    assert [f.remedy for f in losses["b"].findings] == ["Bring back the managers that are down."]
+    (finding,) = losses["b"].findings
+    assert finding.remedy.startswith("Bring back the managers that are down.")
+    assert "swarmctl node add --role manager" in finding.remedy
 
 
 def test_zone_with_two_of_three_managers_is_found(cluster):
