@@ -104,6 +104,7 @@ def add(
         return setup.print_plan()
     setup.install(nodes)
     setup.join_and_check()
+    print_warnings(admission.warn_of_two_managers(session.client.nodes.list()))
     return 0
 
 

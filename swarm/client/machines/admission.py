@@ -22,6 +22,16 @@ def choose_roles(count: int) -> list[str]:
     return ["manager"] * managers + ["worker"] * (count - managers)
 
 
+def warn_of_two_managers(nodes: Sequence[api.NodeView]) -> Iterator[str]:
+    """Yield a warning if the cluster has two managers, as after replacing one with a worker."""
+    if sum(view.node.spec.role == api.NODE_ROLE_MANAGER for view in nodes) == 2:
+        yield (
+            "The cluster has two managers. If one fails, nothing can be changed and no task is "
+            "replaced. Get a third with `swarmctl node promote NODE`, or add one with "
+            "--role manager."
+        )
+
+
 def list_tcp_ports(role: str, join_port: int) -> list[Port]:
     """Return the TCP ports of a node that all other nodes must reach."""
     numbers = [join_port, node_port_of(join_port)] if role == "manager" else []

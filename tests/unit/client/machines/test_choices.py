@@ -81,6 +81,13 @@ def test_cluster_has_one_manager_or_three() -> None:
     assert [admission.choose_roles(n).count("manager") for n in (1, 2, 3, 6)] == [1, 1, 3, 3]
 
 
+@pytest.mark.parametrize(("managers", "warnings"), [(1, 0), (2, 1), (3, 0)])
+def test_only_two_managers_get_a_warning(managers, warnings):
+    roles = [api.NODE_ROLE_MANAGER] * managers + [api.NODE_ROLE_WORKER]
+    nodes = [api.NodeView(node={"spec": {"role": role}}) for role in roles]
+    assert len(list(admission.warn_of_two_managers(nodes))) == warnings
+
+
 @pytest.mark.parametrize(
     ("line", "said"),
     [
