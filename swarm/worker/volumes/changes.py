@@ -49,12 +49,17 @@ def _measure(from_ns: int, to_ns: int) -> list[int]:
     These files were last changed in about this period, or are on another file system.
     """
     size_bytes = used_bytes = unsettled = 0
+    counted_inodes: set[tuple[int, int]] = set()
     device = os.stat(VOLUME).st_dev
     for _, found in _walk_files(is_live=True):
         unsettled += from_ns - _RECENT_NS <= found.st_ctime_ns <= to_ns or found.st_dev != device
-        links = max(found.st_nlink, 1)
-        size_bytes += found.st_size // links
-        used_bytes += found.st_blocks * 512 // links
+        # A file counts once, even if some of its hard links are outside the volume.
+        if found.st_nlink > 1:
+            if (inode := (found.st_dev, found.st_ino)) in counted_inodes:
+                continue
+            counted_inodes.add(inode)
+        size_bytes += found.st_size
+        used_bytes += found.st_blocks * 512
     return [size_bytes, used_bytes, unsettled]
 
 
