@@ -38,23 +38,21 @@ from swarm.worker.network.port_holder import holder_of
 log = logging.getLogger(__name__)
 
 _BIND_RETRY_S = 2.0
-# A caller can send this much on a stream that isn't being read. By default, gRPC widens the window
+# A peer can send this much on a stream that isn't being read. By default, gRPC widens the window
 # on a fast link until it holds whole messages. With this size, a stream carries about 40 MiB/s
 # at a round trip of 50 ms.
 _STREAM_WINDOW_BYTES = 4 << 20
 
-_SERVER_OPTIONS = (
+_LIMITS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", -1),
-    ("grpc.so_reuseport", 0),
     ("grpc.http2.bdp_probe", 0),
     ("grpc.http2.lookahead_bytes", _STREAM_WINDOW_BYTES),
-    *SERVER_KEEPALIVE,
 )
+_SERVER_OPTIONS = (*_LIMITS, ("grpc.so_reuseport", 0), *SERVER_KEEPALIVE)
 # The options for reconnecting and keepalive are added by `swarm.security.tls`.
 CHANNEL_OPTIONS = (
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", -1),
+    *_LIMITS,
     # Channels don't share connections, so closing one channel can't break another.
     ("grpc.use_local_subchannel_pool", 1),
 )
