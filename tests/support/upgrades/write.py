@@ -1,7 +1,8 @@
 """Write tests/upgrades/VERSION with a real cluster. `make upgrade-data` runs this, as root.
 
 The data must behave the same in many years. So its certificates and its token last as long as its
-root, and its job is always due. Its machines are namespaces with fixed names, addresses and paths.
+root, its job is always due, and its backups never are.
+Its machines are namespaces with fixed names, addresses and paths.
 tests/integration/test_upgrade.py runs on the data of all releases, so only add to this cluster.
 """
 
@@ -51,6 +52,7 @@ services:
       resources: {reservations: {memory: 16M}}
       restart_policy: {delay: 100ms}
       update_config: {monitor: 1s}
+      labels: {swarm.backup: none}
   report:
     <<: *task
     command: echo the report is ready
@@ -79,7 +81,7 @@ swarmctl swarm ca --rotate
 swarmctl node update --label-add zone=east n2
 swarmctl load -i image.tar
 swarmctl volume create --label team=shop uploads
-swarmctl backup-target add --password-file passphrase spare node:n2
+swarmctl backup-target add --password-file passphrase --schedule manual spare node:n2
 echo json://localhost:9 | swarmctl notify add ops
 swarmctl user create anna --role deployer --stack shop --publish 8080 --host-access \\
   --expiry {_LIFETIME} >token
