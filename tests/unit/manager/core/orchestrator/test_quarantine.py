@@ -31,10 +31,11 @@ def plant(monkeypatch):
     def plant_in(owner, name, concerns):
         original = getattr(owner, name)
 
-        def poisoned(*args, **kwargs):
-            if concerns(*args):
+        # Like a method's `self`, `first` must be a variable that the traceback shows.
+        def poisoned(first, *args, **kwargs):
+            if concerns(first, *args):
                 raise ValueError("Value out of range")
-            return original(*args, **kwargs)
+            return original(first, *args, **kwargs)
 
         monkeypatch.setattr(owner, name, poisoned)
 
