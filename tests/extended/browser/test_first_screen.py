@@ -60,6 +60,14 @@ def test_dead_node_and_quorum_are_each_told_once(blog, show):
         expect(page.get_by_text("Bring the node back.")).to_be_in_viewport(ratio=1)
 
 
+def test_dead_node_needs_attention_before_it_is_listed(blog, show):
+    blog.kill("n3")
+    made_up = blog.freeze()
+    made_up._problems.ClearField("problems")
+    with show(made_up) as page:
+        expect(page.locator(".problems li")).to_contain_text("This node went down.")
+
+
 @pytest.mark.parametrize(
     ("silent", "text"),
     [(["n1"], "There is no answer from n1."), (["n1", "n2"], "until 1 more returns")],

@@ -8,7 +8,7 @@ import { ClusterBackups } from "../parts/backups.js";
 import { Loading, Problems, Summary } from "../parts/basics.js";
 import { ClusterDrill } from "../parts/drill.js";
 import { ClusterMap } from "../parts/map.js";
-import { cluster, isAboutQuorum, isFailing } from "../store.js";
+import { cluster, isAboutQuorum, isDown, isFailing } from "../store.js";
 
 // A longer list would push the map off the screen.
 const APPLICATIONS_SHOWN = 5;
@@ -43,10 +43,15 @@ function Attention() {
   const ids = new Set(cluster.problems?.map((one) => one.id));
   // A cause names its effects, and the next section tells of a quorum that is at risk.
   const listed = (cluster.problems ?? []).filter((one) => !ids.has(one.causeId) && !isAboutQuorum(one));
+  // The map learns of a dead node a moment before the list does.
+  const justDown = [...cluster.nodes.keys()]
+    .filter((id) => isDown(id) && !ids.has(`down:${id}`))
+    .map((id) => ({ id: `down:${id}`, subjectId: id, text: "This node went down." }));
   // The managers' list needs a leader, and takes a few seconds to notice a lost manager.
   const { level, text } = healthOfManagers();
   const isUnlisted = level === "bad" || cluster.report?.managers.some(isFailing);
-  const problems = isUnlisted ? [{ id: "managers", text, isWarning: level !== "bad" }, ...listed] : listed;
+  const ofManagers = isUnlisted ? [{ id: "managers", text, isWarning: level !== "bad" }] : [];
+  const problems = [...ofManagers, ...justDown, ...listed];
   if (problems.length) return html`<${Problems} problems=${problems} />`;
   if (!cluster.problems) return html`<${Loading} />`;
   return html`<${Summary} health=${{ level: "good", text: "Nothing is broken." }} />`;
