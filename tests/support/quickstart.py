@@ -45,7 +45,7 @@ def run_quickstart(cluster: Cluster, runtime: str, prefix: Sequence[str] = ()) -
 
 def follow_readme(cluster: Cluster) -> None:
     """Run the README's failover, and start the killed leader again."""
-    assert "swarmctl join --token" in _run(cluster, "sh", "-ec", _read_failover(cluster))
+    assert "swarmctl swarm join --token" in _run(cluster, "sh", "-ec", _read_failover(cluster))
     (killed,) = (name for name, row in cluster.nodes().items() if row["State"] != "running")
     until(lambda: sum(node != killed for node in cluster.running("hello").values()) == 3)
     _run_after_env(cluster, f"swarmctl local start {killed}")
