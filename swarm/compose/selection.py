@@ -29,7 +29,7 @@ class Chosen:
     partly: bool
     # The file's other services, including those of inactive profiles.
     unselected: tuple[str, ...]
-    # The same, without those of inactive profiles and those that depend on the whole selection.
+    # The unselected services that the selected ones may connect to.
     skipped: tuple[str, ...]
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
@@ -63,6 +63,7 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     meant = _with_dependencies(selection.services or enabled, enabled)
     kept, notes = _without_providers({name: enabled[name] for name in enabled if name in meant})
     unselected = tuple(name for name in every if name not in meant)
+    # A service that depends on the whole selection is its client, and not one of its servers.
     skipped = tuple(
         name
         for name in enabled

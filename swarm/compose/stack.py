@@ -81,7 +81,7 @@ class Stack:
     workflows: dict[str, Workflow]
     # The short names of the file's services that the user hasn't selected.
     unselected: tuple[str, ...]
-    # The same, without those of inactive profiles and those that depend on the whole selection.
+    # The unselected services that the selected ones may connect to.
     skipped: tuple[str, ...]
     # The project's folder and the paths that are relative to it, as in `Project`. The specs have
     # bind mounts for them, until `apply_project_files` replaces these.

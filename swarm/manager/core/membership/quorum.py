@@ -17,7 +17,7 @@ class Voters(NamedTuple):
 
 
 def advise_on_managers(voters: Voters) -> str:
-    """Say how to get at least three managers that are all up. Return "" if that is so."""
+    """Return advice if a manager is down or there are fewer than three, and otherwise ""."""
     if voters.up < voters.total:
         return (
             "Bring back the managers that are down. To replace one, run `swarmctl node demote "

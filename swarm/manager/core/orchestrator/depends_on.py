@@ -126,7 +126,7 @@ def _failed_during_wait(view: View, service: api.Service, dependent: api.Service
     """Return True if the service's update has paused or rolled back since the wait began."""
     if is_paused(service):
         return service.meta.version > dependent.held_since_version
-    # A rollback writes a revision when it begins. Scaling adds others, and clears the status.
+    # Scaling clears the status of a rollback, so search the revisions for the rollback's own.
     task = view.current_spec(service.id).task
     for number in sorted(view.revisions_of_service(service.id), reverse=True):
         row = view.revision_row(service.id, number)
