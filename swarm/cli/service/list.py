@@ -14,7 +14,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
-from swarm.model.modes import mode_name
+from swarm.model.modes import is_job, mode_name
 from swarm.model.networks import ingress_ports
 from swarm.model.ports import format_ports
 from swarm.model.reference import display_image
@@ -68,25 +68,30 @@ def _service_row(view: api.ServiceView) -> dict[str, object]:
 
 
 def _format_replicas(view: api.ServiceView) -> str:
-    text = f"{view.running_tasks}/{view.desired_tasks}"
+    text, detail = f"{view.running_tasks}/{view.desired_tasks}", _describe_replicas(view)
+    return f"{text} ({detail})" if detail else text
+
+
+def _describe_replicas(view: api.ServiceView) -> str:
     if view.service.HasField("quarantine"):
-        return f"{text} (quarantine)"
+        return "quarantine"
     if view.service.canary.slots:
-        return f"{text} ({len(view.service.canary.slots)} canary)"
+        return f"{len(view.service.canary.slots)} canary"
     if is_scheduled(view.service):
-        return f"{text} ({_format_schedule(view.service, time.time_ns())})"
-    if view.spec.HasField("replicated_job"):
-        total = view.spec.replicated_job.total_completions
-        return f"{text} ({view.completed_tasks}/{total} completed)"
-    if view.spec.HasField("global_job"):
-        total = view.desired_tasks + view.completed_tasks
-        return f"{text} ({view.completed_tasks}/{total} completed)"
-    if view.completed_tasks:
-        total = max(view.desired_tasks, view.completed_tasks)
-        return f"{text} ({view.completed_tasks}/{total} completed)"
+        return _format_schedule(view.service, time.time_ns())
+    if view.completed_tasks or is_job(view.spec):
+        return f"{view.completed_tasks}/{_count_completions(view)} completed"
     maximum = view.spec.task.placement.max_replicas_per_node
-    is_replicated = mode_name(view.spec) == "replicated"
-    return f"{text} (max {maximum} per node)" if maximum and is_replicated else text
+    return f"max {maximum} per node" if maximum and mode_name(view.spec) == "replicated" else ""
+
+
+def _count_completions(view: api.ServiceView) -> int:
+    """Return how many tasks will have completed in the end."""
+    if view.spec.HasField("replicated_job"):
+        return view.spec.replicated_job.total_completions
+    if view.spec.HasField("global_job"):
+        return view.desired_tasks + view.completed_tasks
+    return max(view.desired_tasks, view.completed_tasks)
 
 
 def _format_schedule(service: api.Service, now_ns: int) -> str:
