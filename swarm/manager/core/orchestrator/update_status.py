@@ -33,6 +33,7 @@ from swarm.model.updates import (
 )
 
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
+_ONE_REPLICA_NOTE = ". The service keeps one replica, because two would write to the same data"
 
 
 def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
@@ -209,15 +210,18 @@ def _roll_back(
         return ". It can't be rolled back, because the service has no previous version"
     if path := find_switched_path(ctx.draft, service, previous):
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
-    previous = limit_rollback(ctx.draft, service.id, previous)
+    limited = limit_rollback(ctx.draft, service.id, previous)
     try:
-        restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
+        restored, row = next_revision(ctx.draft, service, limited, "reconciler", is_rollback=True)
         ProxyRoutes(ctx.draft).admit_revision(row)
     except (PortUnavailable, AddressUnavailable, FailedPrecondition) as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED
     status.message = message
+    if limited != previous:
+        status.message += _ONE_REPLICA_NOTE
+        status.reason += _ONE_REPLICA_NOTE
     status.slots = status.failures = 0
     ctx.create_revision(row)
     _write_status(ctx, restored, status)

@@ -64,6 +64,9 @@ def test_automatic_rollback_keeps_a_single_writer(labels, replicas) -> None:
     cluster.deploy(new)
     cluster.report(cluster.task(), api.TASK_STATE_FAILED)
     assert image_and_replicas(cluster) == ("db", replicas)
+    update = cluster.store.service_by_name("g_db").update
+    for text in (update.message, update.reason):
+        assert ("keeps one replica" in text) == (replicas == 1)
 
 
 @pytest.mark.parametrize("target", [{"service": "g_db"}, {"stack": "g"}])
