@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
 from swarm.model.docker import enum_names
 from swarm.model.limits import PORT_MAX
 from swarm.model.messages import copy_with
-from swarm.model.ports import parse_port_range, set_address
+from swarm.model.ports import merge_duplicates, parse_port_range, set_address
 
 
 def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:
     """Add the service's published ports to the spec, or raise ComposeError."""
     # Ignore `expose`, because services on the same network can already reach every port.
     fields.pop_node("expose")
-    added_by_key: dict[bytes, api.PortConfig] = {}
+    spec.endpoint.ports.extend(merge_duplicates(_parse_ports(fields, notes)))
+
+
+def _parse_ports(fields: Fields, notes: list[Note]) -> Iterator[api.PortConfig]:
     for port in fields.section_list("ports"):
         config = _parse_port(port)
         if config.protocol == api.PROTOCOL_SCTP:
@@ -25,14 +30,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             port.ignore_rest()
             continue
         for published in _published_ports(port):
-            config.published_port = published
-            # Merge duplicates. Compose files often list a port twice, for "0.0.0.0" and for "::".
-            key = copy_with(config, ipv4_only=False).SerializeToString()
-            if published and key in added_by_key:
-                added_by_key[key].ipv4_only &= config.ipv4_only
-            else:
-                spec.endpoint.ports.append(config)
-                added_by_key[key] = spec.endpoint.ports[-1]
+            yield copy_with(config, published_port=published)
 
 
 def _parse_port(port: Fields) -> api.PortConfig:

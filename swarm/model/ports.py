@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from swarm import api
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import PORT_MAX
+from swarm.model.messages import copy_with
 from swarm.model.networks import format_host_port, parse_host_ip
 
 EVERY_IPV4_ADDRESS = "0.0.0.0"  # noqa: S104 - it only names the address
@@ -29,6 +30,24 @@ def set_address(port: api.PortConfig, text: str) -> None:
 def address_of(port: api.PortConfig) -> str:
     """Return the port's address as a user writes it, or "" for every address."""
     return port.host_ip or (EVERY_IPV4_ADDRESS if port.ipv4_only else "")
+
+
+def merge_duplicates(ports: Iterable[api.PortConfig]) -> list[api.PortConfig]:
+    """Return copies of the ports, with each published port only once.
+
+    Users often list a port for both 0.0.0.0 and [::], and then it is open for IPv6. Ports whose
+    number the cluster chooses are never duplicates.
+    """
+    merged: list[api.PortConfig] = []
+    first_by_key: dict[bytes, api.PortConfig] = {}
+    for port in ports:
+        key = copy_with(port, ipv4_only=False).SerializeToString()
+        if port.published_port and key in first_by_key:
+            first_by_key[key].ipv4_only &= port.ipv4_only
+        else:
+            first_by_key[key] = copy_with(port)
+            merged.append(first_by_key[key])
+    return merged
 
 
 def format_port_range(first: int, last: int) -> str:

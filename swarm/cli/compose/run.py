@@ -11,7 +11,6 @@ import sys
 from collections.abc import Sequence
 from contextlib import redirect_stdout
 from dataclasses import replace
-from itertools import chain
 from typing import Any
 
 import click
@@ -29,6 +28,7 @@ from swarm.cli.framework.flags import STRING, docker_bool_option, ignored_option
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import CAPABILITY, ENV, PORT
 from swarm.cli.service.mount_flag import parse_volume_flag
+from swarm.cli.service.port_flag import join_ports
 from swarm.cli.service.values import merge_env, to_map, updated_capabilities
 from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
@@ -145,7 +145,7 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
     spec.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     if flags["rm"]:
         spec.remove_after_ns = 0 if flags["detach"] else REMOVE_AFTER_NS
-    published = chain[api.PortConfig].from_iterable(flags["publish"])
+    published = join_ports(flags["publish"])
     spec.endpoint.ports.extend(original.endpoint.ports if flags["service_ports"] else published)
     for network in spec.task.networks:
         network.ClearField("fixed_address")

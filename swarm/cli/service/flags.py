@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import chain
 from typing import Any
 
 import click
@@ -32,7 +31,7 @@ from swarm.cli.framework.flags import (
 from swarm.cli.service import merge, values
 from swarm.cli.service.file_flag import parse_config, parse_secret
 from swarm.cli.service.mount_flag import parse_mount, parse_volume_flag
-from swarm.cli.service.port_flag import parse_publish
+from swarm.cli.service.port_flag import join_ports, parse_publish
 from swarm.model import defaults
 from swarm.model.devices import parse_device
 from swarm.model.docker import enum_names
@@ -237,7 +236,7 @@ FLAGS: tuple[Flag, ...] = (
     ListFlag("--link", "", LIST, RUN, "Add link to another container"),
     ListFlag("--publish -p", "endpoint.ports", PORT, ALL, "Publish a port as a node port",
              item="a published port", rm_by="target port (80 for 8080:80)", rm_parser=PORT,
-             convert=chain[Any].from_iterable, update=merge.ports),
+             convert=join_ports, update=merge.ports),
     ListFlag("--domain", "", _DOMAIN, CREATE,
              "Serve a container's port under a domain, with HTTPS (DOMAIN[:PORT])"),
     ListFlag("--domain-add", "", _DOMAIN, UPDATE, "Add or update a domain (DOMAIN[:PORT])"),

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
+from swarm.cli.service.port_flag import join_ports
 from swarm.cli.service.values import to_map
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.file_target import target_path
@@ -131,8 +132,7 @@ def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -
     gone = {(_target(port), port.host_ip) for port in chain(*removed)}
     kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))
     by_text = {_port_text(port): port for port in kept}
-    # A port that is added for both 0.0.0.0 and [::] is open for IPv6, so that entry comes last.
-    for port in sorted(chain(*added), key=lambda port: not port.ipv4_only):
+    for port in join_ports(added):
         by_text.setdefault(_port_text(port), port).ipv4_only = port.ipv4_only
     return [by_text[text] for text in sorted(by_text)]
 

@@ -6,13 +6,15 @@ Syntax and error messages follow opts/port.go in docker/cli and nat in docker/go
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from itertools import chain
 
 from swarm import api
 from swarm.cli.service.values import comma_separated
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.docker.json_values import ApiError
 from swarm.model.messages import copy_with
-from swarm.model.ports import format_port_range, parse_port_range, set_address
+from swarm.model.ports import format_port_range, merge_duplicates, parse_port_range, set_address
 
 _LONG_SYNTAX = r"\w+=\w+(,\w+=\w+)*"
 
@@ -23,6 +25,11 @@ def parse_publish(text: str) -> list[api.PortConfig]:
     Examples: "8080:80/tcp", "127.0.0.1:8000-8002:80-82", "target=80-82,mode=host".
     """
     return _parse_long(text) if re.search(_LONG_SYNTAX, text) else _parse_short(text)
+
+
+def join_ports(values: Iterable[list[api.PortConfig]]) -> list[api.PortConfig]:
+    """Return the ports of all --publish values, without duplicates."""
+    return merge_duplicates(chain.from_iterable(values))
 
 
 def _parse_long(text: str) -> list[api.PortConfig]:

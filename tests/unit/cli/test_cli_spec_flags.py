@@ -325,8 +325,11 @@ def test_update_of_ports() -> None:
 
 @pytest.mark.parametrize("hosts", ["0.0.0.0", "0.0.0.0 [::]", "[::] 0.0.0.0"])
 def test_port_added_for_both_families_keeps_ipv6(hosts: str) -> None:
-    spec = changed("-p 80:80", *(f"--publish-add={host}:80:80" for host in hosts.split()))
-    assert [port.ipv4_only for port in spec.endpoint.ports] == ["[::]" not in hosts]
+    values = [f"{host}:80:80" for host in hosts.split()]
+    at_creation = changed(" ".join(f"-p {value}" for value in values))
+    at_update = changed("-p 80:80", *(f"--publish-add={value}" for value in values))
+    for spec in (at_creation, at_update):
+        assert [port.ipv4_only for port in spec.endpoint.ports] == ["[::]" not in hosts]
 
 
 def test_update_of_mounts_replaces_by_target() -> None:

@@ -30,7 +30,7 @@ from swarm.model.networks import (
     predefined_network_of,
 )
 from swarm.model.placeholders import escape_container
-from swarm.model.ports import parse_port_range, set_address
+from swarm.model.ports import merge_duplicates, parse_port_range, set_address
 from swarm.model.security_options import parse_security_options
 from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.units import NS_PER_SECOND, quota_to_nano_cpus
@@ -86,12 +86,14 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
             raise ApiError("Links need a network that you created. Add --network.")
         joined[0].links[:] = dict.fromkeys([*joined[0].links, *links])
     warnings = _warn_of_ignored(host)
-    # A short request can name millions of ports. One too many is enough for the managers to refuse.
+    # A short request can name millions of ports, so parsing stops at the first one too many.
     ports = list(islice(_parse_ports(body, host, image), PORTS_PER_SERVICE_MAX + 1))
+    if len(ports) > PORTS_PER_SERVICE_MAX:
+        raise ApiError(f"A container can publish at most {PORTS_PER_SERVICE_MAX} ports.")
     if ports and predefined_network_of(spec.task):
         warnings.append("Published ports are discarded on the networks host and none.")
     else:
-        spec.endpoint.ports.extend(ports)
+        spec.endpoint.ports.extend(merge_duplicates(ports))
     store_original_settings(spec, body)
     return spec, warnings
 

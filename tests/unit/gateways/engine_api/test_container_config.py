@@ -6,7 +6,7 @@ from swarm import api
 from swarm.gateways.engine_api.containers.config import container_spec_from_json
 from swarm.model.containers import Container
 from swarm.model.docker.container import container_to_json
-from swarm.model.docker.json_values import Json
+from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 from swarm.model.docker.public_fields import FIELDS_BY_PATH, select_fields
 from swarm.model.docker.service import service_to_json
@@ -102,6 +102,21 @@ def test_port_keeps_its_address_and_protocol() -> None:
     ).endpoint.ports
     assert (port.host_ip, port.published_port, port.target_port) == ("127.0.0.1", 5353, 53)
     assert port.protocol == api.PROTOCOL_UDP
+
+
+def test_port_bound_for_both_families_is_one_port() -> None:
+    addresses = [{"HostIp": host, "HostPort": "8080"} for host in ("0.0.0.0", "::")]
+    [port] = spec_of(PortBindings={"80/tcp": addresses}).endpoint.ports
+    assert (port.host_ip, port.ipv4_only) == ("", False)
+
+
+def test_ports_chosen_by_the_cluster_are_not_merged() -> None:
+    assert len(spec_of(PortBindings={"80/tcp": [{}, {}]}).endpoint.ports) == 2
+
+
+def test_too_many_ports_are_refused_despite_duplicates() -> None:
+    with pytest.raises(ApiError, match="at most 33000 ports"):
+        spec_of(PortBindings={"80/tcp": [{"HostPort": "1-20000"}] * 2})
 
 
 def test_range_of_host_ports_leads_to_one_target() -> None:
