@@ -27,7 +27,7 @@ def parse_publish(text: str) -> list[api.PortConfig]:
     return _parse_long(text) if re.search(_LONG_SYNTAX, text) else _parse_short(text)
 
 
-def join_ports(values: Iterable[list[api.PortConfig]]) -> list[api.PortConfig]:
+def join_ports(values: Iterable[Iterable[api.PortConfig]]) -> list[api.PortConfig]:
     """Return the ports of all --publish values, without duplicates."""
     return merge_duplicates(chain.from_iterable(values))
 
