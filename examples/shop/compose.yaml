@@ -46,6 +46,9 @@ services:
       test: wget -qO /dev/null http://127.0.0.1:8000/health
       interval: 1s
       retries: 5
+      # On a busy machine, the server can need more than five seconds to start.
+      start_period: 30s
+      start_interval: 1s
     deploy:
       replicas: 2
       labels:

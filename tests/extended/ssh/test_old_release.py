@@ -28,7 +28,10 @@ DEPLOY = "stack deploy -q -c compose.yaml -c compose.ci.yaml -c test.yaml --deta
 OVERRIDES = """\
 services:
   db: {deploy: {placement: {constraints: [node.hostname == n2]}}}
-  web: {deploy: {replicas: 4}}
+  web:
+    deploy: {replicas: 4}
+    # The old shop gives a server only five seconds to start, which a busy machine can exceed.
+    healthcheck: {start_period: 5m, start_interval: 1s}
   report: {deploy: {labels: {swarm.schedule: "*/15 * * * * *"}}}
 """
 OPEN_SHOP = f"""
