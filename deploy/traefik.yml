@@ -41,6 +41,9 @@ services:
             address: ":443"
             $$proxy_protocol
             asDefault: true
+            # A distant visitor seems idle between its handshake and its request. Without this
+            # delay, a Traefik that is being replaced would drop that request.
+            transport: {lifeCycle: {requestAcceptGraceTimeout: 3s}}
             http:
               tls: {}
               # If a task or its node has just died, the request goes to another task. Traefik never

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -12,7 +13,9 @@ import pytest
 
 from tests.support.docker_cli import DockerCli
 from tests.support.https.site import DOMAIN, STACK_FILE, Site, start_site
+from tests.support.https.visitor import Visitor
 from tests.support.needs import find_program
+from tests.support.networks.callers import Answer
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, SLOW_HEARTBEAT, Lab
 from tests.support.networks.settings import FULL_SIZE
 from tests.support.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
@@ -37,6 +40,14 @@ scrape_configs:
     relabel_configs:
       - {source_labels: [__meta_dockerswarm_service_name], regex: shop_web, action: keep}
 """
+
+
+class DistantVisitor(Visitor):
+    """Sends its request a round trip after the handshake, which is longer than a drain waits."""
+
+    def request_page(self, connection: ssl.SSLSocket) -> Answer:
+        time.sleep(0.5)
+        return super().request_page(connection)
 
 
 def connect_docker(lab: Lab) -> DockerCli:
@@ -142,6 +153,17 @@ def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
         for address in attachment["Addresses"]
         if attachment["Network"]["ID"] == network_id
     } == {task.address_by_network[NETWORK] for task in tasks}
+
+
+def test_update_of_traefik_keeps_distant_requests(site: Site) -> None:
+    lab = site.lab
+    lab.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
+    wait_until_balanced(6 * site.list_targets(), lab.wait_for_tasks(WEB, 3))
+    targets = site.list_targets(DistantVisitor(lab.outside.process, DOMAIN))
+    with send_traffic(targets, 10, WAIT_S) as outcomes:
+        lab.swarmctl("service update --quiet --force traefik_traefik")
+        wait_for_more(outcomes, 20)
+    assert [outcome for outcome in outcomes if outcome.error] == []
 
 
 def test_only_requests_to_a_killed_task_fail(site: Site) -> None:
