@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import subprocess
+import re
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
@@ -14,10 +14,18 @@ SWARMD = "bin/swarmd --config"
 
 
 def find_processes(machine: Machine, pattern: str) -> list[str]:
-    """Return the id and the command line of each process whose command line matches."""
-    found = subprocess.run(machine.command("pgrep", "-af", pattern), capture_output=True, text=True)
-    assert found.returncode in (0, 1), found.stderr
-    return found.stdout.splitlines()
+    """Return the id and the command line of each process whose command line matches.
+
+    A new child has its parent's command line for a moment, so such children are left out.
+    """
+    table = machine.run("ps", "-wwe", "-o", "pid=,ppid=,args=")
+    rows = [row.split(maxsplit=2) for row in table.splitlines()]
+    line_by_id = {pid: line for pid, _, line in rows}
+    return [
+        f"{pid} {line}"
+        for pid, parent, line in rows
+        if re.search(pattern, line) and line != line_by_id.get(parent)
+    ]
 
 
 def stop_swarmd(node: Machine, signal: str = "TERM") -> None:
