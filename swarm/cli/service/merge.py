@@ -12,7 +12,6 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
-from swarm.cli.service.port_flag import join_ports
 from swarm.cli.service.values import to_map
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.file_target import target_path
@@ -132,7 +131,8 @@ def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -
     gone = {(_target(port), port.host_ip) for port in chain(*removed)}
     kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))
     by_text = {_port_text(port): port for port in kept}
-    for port in join_ports(added):
+    # If a port is added for both 0.0.0.0 and [::], then [::] comes last and wins.
+    for port in sorted(chain(*added), key=lambda port: not port.ipv4_only):
         by_text.setdefault(_port_text(port), port).ipv4_only = port.ipv4_only
     return [by_text[text] for text in sorted(by_text)]
 

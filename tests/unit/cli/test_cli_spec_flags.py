@@ -330,6 +330,8 @@ def test_port_added_for_both_families_keeps_ipv6(hosts: str) -> None:
     at_update = changed("-p 80:80", *(f"--publish-add={value}" for value in values))
     for spec in (at_creation, at_update):
         assert [port.ipv4_only for port in spec.endpoint.ports] == ["[::]" not in hosts]
+    unnumbered = changed("", *(f"--publish-add={host}::80" for host in hosts.split()))
+    assert [port.ipv4_only for port in unnumbered.endpoint.ports] == ["[::]" not in hosts]
 
 
 def test_update_of_mounts_replaces_by_target() -> None:
