@@ -22,7 +22,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import has_backup
-from swarm.manager.core.volumes.groups import find_lead_writer, groups_of_stack
+from swarm.manager.core.volumes.groups import find_lead_writer, groups_of_stack, warn_of_replicas
 from swarm.model.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.stacks import stack_of
@@ -225,6 +225,7 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         return (
             f"{where}. {advice.format('from the last backup')} "
             f"`swarmctl volume restore {first}`.{_offer_stack_restore(view, saved)}"
+            f"{warn_of_replicas(view, saved)}"
         )
     return (
         f"{where}. {advice.format('without this data')} "

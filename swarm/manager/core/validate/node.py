@@ -16,6 +16,7 @@ from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import has_backup
+from swarm.manager.core.volumes.groups import warn_of_replicas
 from swarm.model.features import is_too_old
 from swarm.model.messages import copy_with
 from swarm.model.rejections import NODE_TOO_OLD
@@ -165,9 +166,10 @@ def remove(
     version = 0 if force else node.meta.version
     if not abandon_volumes and (data := _find_data(view, node_id)):
         advice = "If the machine will join again, remove the node afterwards."
-        if saved := [row.name for row in data if has_backup(view, row)]:
-            restore = f"swarmctl volume restore {alias_of(view, saved[0])}"
+        if saved := [row for row in data if has_backup(view, row)]:
+            restore = f"swarmctl volume restore {alias_of(view, saved[0].name)}"
             advice = f"If the machine is lost, switch it off and run `{restore}` first."
+            advice += warn_of_replicas(view, saved[0])
         if targets := find_targets(view, node_id):
             advice += f" It also stores the backups of the target {targets[0]}."
         raise errors.FailedPrecondition(

@@ -197,16 +197,21 @@ def test_node_with_data_is_removed_only_with_consent(cluster) -> None:
     assert node_of(cluster, "db") != home
 
 
-def test_rejected_node_removal_offers_the_backup(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_advice_for_lost_node_offers_the_backup(cluster, replicas: int) -> None:
+    cluster.create_service("db", with_volume(cluster, "d-{{.Task.Slot}}", replicas))
+    cluster.obey()
+    [home] = [row.node_id for row in records.records_named(cluster.store, "d-1")]
     lose(cluster, home)
     [record] = records.active_on_node(cluster.store, home)
     saved = copy_with(record)
     saved.backup.last.id, saved.backup.target_name = "last", "offsite"
     cluster.propose(lambda draft: draft.create(api.BackupTarget(id="t", name="offsite")))
     cluster.request(api.Transaction(who="user", changes=[replacement_of(saved)]))
-    with pytest.raises(InvalidRequest, match="run `swarmctl volume restore data` first"):
+    with pytest.raises(InvalidRequest, match="run `swarmctl volume restore d-1` first") as refusal:
         nodes.remove(cluster.store, home, True, "user")
+    for advice in (str(refusal.value), cluster.pending("db")):
+        assert ("don't restore the volume" in advice) == (replicas > 1)
 
 
 def test_record_outlives_its_node(cluster) -> None:
