@@ -1,8 +1,13 @@
 """Features that need a machine's own kernel or services."""
 
+from collections.abc import Generator
+
+import pytest
+
 from tests.support.vms.vagrant import Machine, eventually
 
 CAP_SYS_MODULE = 16
+MIN_TTL = "/sys/kernel/mm/lru_gen/min_ttl_ms"
 
 
 def check_replicas_serve(manager: Machine, worker: Machine) -> None:
@@ -75,6 +80,18 @@ def test_crun_runs_containers_without_runc(manager: Machine) -> None:
         manager.run(f"mv {runc}.off {runc}; systemctl restart swarmd")
 
 
+@pytest.fixture
+def thrashing_ends(node: Machine) -> Generator[None]:
+    """Apply the how-to's remedy after four minutes, so that swarmd must first survive without it.
+
+    A thrashing machine slows the leak down too, so its memory might never run out.
+    """
+    node.run(f"systemd-run -r --unit remedy sh -c 'sleep 240; echo 1000 >{MIN_TTL}'")
+    yield
+    node.run(f"systemctl stop remedy; echo 0 >{MIN_TTL}")
+
+
+@pytest.mark.usefixtures("thrashing_ends")
 def test_kernel_kills_only_the_leaking_container(manager: Machine, node: Machine) -> None:
     """The database is the largest process, so by default the kernel would choose it."""
     hold = "dd if=/dev/zero bs=600M count=1 | { head -c 1; exec demo; }"
