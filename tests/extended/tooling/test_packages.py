@@ -53,13 +53,20 @@ def test_conflict_is_reported_and_own_policy_is_restored(machine: Machine) -> No
     assert machine.shell(f"cat {POLICY}*") == "own\n"
 
 
-@pytest.mark.parametrize(("socket", "installs"), [("docker", False), ("podman/podman", True)])
+@pytest.mark.parametrize(
+    ("socket", "action", "installs"),
+    [("docker", "listen", False), ("docker", "close", True), ("podman/podman", "listen", True)],
+)
 def test_only_a_running_docker_replaces_the_package(
-    machine: Machine, socket: str, installs: bool
+    machine: Machine, socket: str, action: str, installs: bool
 ) -> None:
-    bind = f"import socket; socket.socket(socket.AF_UNIX).bind('/run/{socket}.sock')"
-    machine.shell(f'mkdir -p /run/podman; python3 -c "{bind}"')
-    assert ("docker.io" in machine.shell(PACKAGES)) == installs
+    script = f"""import os, socket
+os.makedirs("/run/podman", exist_ok=True)
+engine = socket.create_server("/run/{socket}.sock", family=socket.AF_UNIX)
+engine.{action}()
+assert os.system("{PACKAGES}") == 0
+"""
+    assert ("docker.io" in machine.run("python3", "-c", script)) == installs
 
 
 @pytest.mark.parametrize(("rhel", "python"), [("9", "python3.12"), ("", "python3")])
