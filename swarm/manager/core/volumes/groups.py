@@ -15,7 +15,8 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_mounted_volume, by_writing_service
 from swarm.manager.core.volumes import anonymous, policy, records
-from swarm.model.modes import is_job, is_per_node, replicas_in
+from swarm.model.autoscaling import most_replicas
+from swarm.model.modes import is_job, is_per_node
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import stack_of
@@ -132,7 +133,7 @@ def find_lead_writer(view: View, record: api.VolumeRecord) -> api.ServiceSpec | 
 def warn_of_replicas(view: View, lost: api.VolumeRecord) -> str:
     """Return sentences to append to the advice to restore, if other replicas may have the data."""
     lead = find_lead_writer(view, lost)
-    if lead is None or not (is_per_node(lead) or replicas_in(lead) > 1):
+    if lead is None or not (is_per_node(lead) or most_replicas(lead) > 1):
         return ""
     return (
         " If the service's replicas copy each other's data, the others have newer data. "
