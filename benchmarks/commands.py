@@ -20,7 +20,7 @@ from pathlib import Path
 from benchmarks import engines
 from benchmarks.cluster import DEMO, Cluster
 from benchmarks.report import OURS, SWARM, Report, Row, run_benchmark
-from tests.support import current_docker
+from tests.support.docker import current_docker
 
 _CREATE = (
     f"service create --detach --no-resolve-image --stop-grace-period 0s {{}} {DEMO} sleep 9999"

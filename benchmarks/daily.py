@@ -21,10 +21,10 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.report import SWARM, Report, Row, run_benchmark
-from tests.support import current_docker
-from tests.support.docker_registry import start_registry_on
-from tests.support.large_image import write_large_image
-from tests.support.machines import Machines
+from tests.support.docker import current_docker
+from tests.support.docker.registry import start_registry_on
+from tests.support.images.large import write_large_image
+from tests.support.linux.machines import Machines
 from tests.support.networks.lab import Node, start_lab, use_machines
 
 _BASE_MB, _LARGE_BASE_MB = 185, 1000

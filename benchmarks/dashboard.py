@@ -19,9 +19,9 @@ from playwright.sync_api import CDPSession, Page
 
 from benchmarks import processes
 from benchmarks.report import OURS, Report, Row, run_benchmark
-from tests.support.browser import open_page, run_chromium
-from tests.support.dashboards import Dashboard, run_dashboard
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.dashboard.browser import open_page, run_chromium
+from tests.support.dashboard.made_up_cluster import MadeUpCluster
+from tests.support.dashboard.server import Dashboard, run_dashboard
 
 _EMPTY_PAGE = "an empty page"
 _FRAMES_S = 10

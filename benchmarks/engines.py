@@ -18,7 +18,7 @@ from benchmarks import processes
 from benchmarks.docker_api import EngineApi
 from benchmarks.network import Namespace
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from tests.support import current_docker
+from tests.support.docker import current_docker
 
 _START_TIMEOUT_S = 30.0
 _PROGRAMS = ("runc", "iptables", "unshare", "nsenter", "setpriv", "ip")

@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.report import OURS, Report, Row, quantile, run_benchmark
-from tests.support import current_docker
+from tests.support.docker import current_docker
 from tests.support.networks import traffic
 from tests.support.networks.lab import (
     AGENT,

@@ -16,7 +16,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-pytest_plugins = ["tests.support.gate", "tests.support.fixtures", "tests.support.networks.fixtures"]
+pytest_plugins = [
+    "tests.support.plugin",
+    "tests.support.fixtures",
+    "tests.support.networks.fixtures",
+]
 
 settings.register_profile(
     "swarm",

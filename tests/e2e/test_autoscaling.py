@@ -1,6 +1,6 @@
 """A busy service gets more replicas, and `service scale` says who decides their number."""
 
-from tests.support.cluster import Cluster, on_oci
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 LABELS = ("cpu=0.01", "max=2", "down-after=2s")

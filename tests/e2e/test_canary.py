@@ -1,7 +1,7 @@
 """An update waits at its canary, for swarmctl and for Docker's client."""
 
-from tests.support.cluster import Cluster
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Cluster
 
 QUICK = ("--update-monitor=0s", "--rollback-monitor=0s", "--update-parallelism=0")
 

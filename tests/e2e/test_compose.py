@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from swarm.cli.framework.help import example_of
-from tests.support.cluster import Cluster, on_oci
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.needs import needs
 from tests.support.waiting import until
 

@@ -4,8 +4,8 @@ import re
 
 from playwright.sync_api import expect
 
-from tests.support.browser import deploy_wiki, edit_definition, press, summary_of
-from tests.support.cluster import on_oci
+from tests.support.dashboard.browser import deploy_wiki, edit_definition, press, summary_of
+from tests.support.loopback.cluster import on_oci
 
 pytestmark = on_oci
 

@@ -2,7 +2,7 @@
 
 import subprocess
 
-from tests.support.cluster import Clusters
+from tests.support.loopback.cluster import Clusters
 from tests.support.needs import needs
 from tests.support.waiting import until
 

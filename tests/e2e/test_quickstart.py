@@ -1,8 +1,13 @@
 """A newcomer's first five minutes as root. extended/quickstart has the other variants."""
 
-from tests.support.cluster import Clusters
+from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.quickstart import (
+    deploy_visits,
+    follow_hints,
+    follow_readme,
+    run_quickstart,
+)
 from tests.support.needs import OCI, needs
-from tests.support.quickstart import deploy_visits, follow_hints, follow_readme, run_quickstart
 
 
 @needs(*OCI, "dockerd")

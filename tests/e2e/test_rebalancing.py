@@ -1,6 +1,6 @@
 """A node that is activated again gets its share of a service back."""
 
-from tests.support.cluster import Cluster, on_oci
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 

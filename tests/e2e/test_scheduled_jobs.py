@@ -5,7 +5,7 @@ from pathlib import Path
 from swarm import api
 from swarm.client import Client
 from swarm.model.schedules import last_ended_run
-from tests.support.cluster import Cluster, on_oci
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 pytestmark = on_oci

@@ -9,9 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, Clusters
+from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.shop import (
+    copy_shop,
+    count_sold,
+    load_shop_images,
+    read_title,
+    send_customers,
+)
 from tests.support.needs import needs
-from tests.support.shop import copy_shop, count_sold, load_shop_images, read_title, send_customers
 from tests.support.waiting import until
 
 pytestmark = [needs("dockerd", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]

@@ -10,10 +10,10 @@ from contextlib import contextmanager
 import pytest
 
 from swarm import api
-from tests.support.debian_images import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.loopback.shop import PORT, copy_shop
 from tests.support.needs import TRANSFERS, needs
 from tests.support.networks.lab import STATE, Lab, Node, start_lab
-from tests.support.shop import PORT, copy_shop
 from tests.support.volumes.s3 import target_command
 from tests.support.waiting import until
 

@@ -5,7 +5,7 @@ import sysconfig
 from contextlib import closing
 from pathlib import Path
 
-from tests.support.machines import Machines
+from tests.support.linux.machines import Machines
 from tests.support.needs import TRANSFERS, needs
 from tests.support.paths import ROOT
 from tests.support.ssh.faults import find_processes

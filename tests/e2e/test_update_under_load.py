@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from tests.support.cluster import Cluster, on_oci
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 PORT = 8090

@@ -10,7 +10,7 @@ import pytest
 
 from swarm.worker.core.events import Row
 from swarm.worker.database import Database, DatabaseError
-from tests.support.disks import mount_tmpfs
+from tests.support.linux.disks import mount_tmpfs
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import sys
 import termios
 import time
 
-from tests.support.cluster import Cluster, Clusters
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.waiting import WAIT_S, until
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm import api
-from tests.support.daemons import Daemon, Daemons
+from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.waiting import until
 
 NEEDS_UNLOCKING = "Swarm is encrypted and needs to be unlocked before it can be used."

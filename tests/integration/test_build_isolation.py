@@ -27,8 +27,8 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.router import Router
 from swarm.worker.runtime.oci.root import mount_file_system, unmount
 from swarm.worker.runtime.port import Identity, RuntimeRefused
-from tests.support.builder import Builder, open_builder
-from tests.support.leftovers import network_files_of
+from tests.support.agent.builder import Builder, open_builder
+from tests.support.linux.leftovers import network_files_of
 from tests.support.needs import OCI, needs
 from tests.support.waiting import WAIT_S, until
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.daemons import Daemon, Daemons
+from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S, until
 

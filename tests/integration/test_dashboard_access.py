@@ -11,8 +11,8 @@ import pytest
 
 from swarm.gateways.dashboard.server import TABS_MAX
 from swarm.gateways.dashboard.tab import CALLS_PER_TAB_MAX, WINDOW_BYTES
-from tests.support.cluster import on_oci
-from tests.support.dashboards import run_dashboard, write_certificate
+from tests.support.dashboard.server import run_dashboard, write_certificate
+from tests.support.loopback.cluster import on_oci
 from tests.support.users import create_user
 
 # A deployer's tasks need a runtime that confines them.

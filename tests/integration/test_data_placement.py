@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from tests.support.cluster import Cluster, on_oci
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 ADD_ROW = "echo row >> /data/rows; trap exit TERM; sleep 1000 & wait"

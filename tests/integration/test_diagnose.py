@@ -9,7 +9,7 @@ import sys
 import tarfile
 from pathlib import Path
 
-from tests.support.daemons import Daemon, Daemons
+from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.waiting import until
 
 

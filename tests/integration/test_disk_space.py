@@ -7,8 +7,8 @@ import json
 import pytest
 
 from swarm import api
-from tests.support.docker_cli import DockerCli
-from tests.support.small_node import MIB, small_node
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.small_node import MIB, small_node
 from tests.support.waiting import until
 
 WRITE = "head -c 3000000 /dev/zero >/scratch; head -c 2000000 /dev/zero >/data/orders"

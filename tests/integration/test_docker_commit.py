@@ -6,8 +6,8 @@ import json
 import tarfile
 from pathlib import Path
 
-from tests.support.cluster import Clusters
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 SCRIPT = """

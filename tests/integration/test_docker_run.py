@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from swarm.model.containers import REMOVE_AFTER_NS
-from tests.support.cluster import Cluster, on_oci
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 pytestmark = on_oci

@@ -19,9 +19,9 @@ from swarm.model.docker.access import Access
 from swarm.version import VERSION
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime
-from tests.support.cluster import Clusters
-from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
 from tests.support.needs import OCI, needs
 from tests.support.waiting import until
 

@@ -11,7 +11,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations import domains
 from swarm.gateways.certificates.orders import Progress
 from swarm.gateways.certificates.store import _describe
-from tests.support.one_manager import OneManager, manager
+from tests.support.loopback.one_manager import OneManager, manager
 
 __all__ = ["manager"]
 

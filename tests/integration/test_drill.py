@@ -1,6 +1,6 @@
 """`swarmctl drill` against real nodes."""
 
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
 
 
 def test_drill_fails_until_its_finding_is_accepted(cluster: Cluster) -> None:

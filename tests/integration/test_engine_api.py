@@ -19,8 +19,8 @@ import pytest
 
 from swarm.gateways.engine_api.protocol import STDOUT, frame
 from swarm.gateways.engine_api.server import THREADS
-from tests.support.cluster import Cluster
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Cluster
 from tests.support.needs import OCI, needs
 from tests.support.waiting import until
 

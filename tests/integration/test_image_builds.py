@@ -17,7 +17,7 @@ from swarm.model.login import Login
 from swarm.worker.runtime.docker import loopback_registry
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.port import RuntimeRefused
-from tests.support.builder import Builder, open_builder
+from tests.support.agent.builder import Builder, open_builder
 from tests.support.needs import OCI, needs
 
 pytestmark = needs(*OCI, "dockerd", "skopeo")

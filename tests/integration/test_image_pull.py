@@ -25,11 +25,11 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
-from tests.support.fake_runtime import FakeRuntime
-from tests.support.image_node import a_node_bundle
+from tests.support.agent.image_node import a_node_bundle
+from tests.support.agent.runtimes import make_run
+from tests.support.fakes.runtime import FakeRuntime
+from tests.support.images.registry import Registry
 from tests.support.needs import needs
-from tests.support.registry import Registry
-from tests.support.task_runs import make_run
 
 pytestmark = needs("skopeo")
 SECURE = InsecureRegistries()

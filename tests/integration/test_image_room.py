@@ -41,8 +41,8 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
-from tests.support.disks import mount_tmpfs
-from tests.support.fake_runtime import FakeRuntime
+from tests.support.fakes.runtime import FakeRuntime
+from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, on_oci
-from tests.support.docker_cli import DockerCli
-from tests.support.docker_registry import DockerRegistry, skopeo, versions, write_app
+from tests.support.docker.cli import DockerCli
+from tests.support.docker.registry import DockerRegistry, skopeo, versions, write_app
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 pytestmark = [on_oci, pytest.mark.usefixtures("shared_logins")]

@@ -12,10 +12,10 @@ import pytest
 
 from swarm.client.registry_logins import registry_auth
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from tests.support.cluster import Cluster, Clusters
-from tests.support.leftovers import files_containing
+from tests.support.images.registry import serve_registry
+from tests.support.linux.leftovers import files_containing
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.needs import OCI, needs
-from tests.support.registry import serve_registry
 from tests.support.waiting import until
 
 pytestmark = needs(*OCI)

@@ -16,8 +16,8 @@ import pytest
 from swarm.gateways.engine_api.server import ROUTES
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.model.docker.access import Access
-from tests.support.daemons import Daemons
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.daemons import Daemons
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.xdist_group("limited-sockets")

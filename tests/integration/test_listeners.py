@@ -16,10 +16,10 @@ from swarm.host.sockets.listener import allow_many_connections
 from swarm.host.sockets.unix_path import docker_socket_of, listen_at
 from swarm.model.docker.access import Access
 from swarm.worker import socket_relay
-from tests.support import strangers
-from tests.support.daemons import Daemon, Daemons
-from tests.support.dashboards import run_dashboard
-from tests.support.leftovers import check_new_logs
+from tests.support.dashboard.server import run_dashboard
+from tests.support.hostile import strangers
+from tests.support.linux.leftovers import check_new_logs
+from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S, until
 

@@ -12,7 +12,7 @@ import pytest
 
 from swarm.local import processes, record
 from swarm.worker.runtime.processes import is_alive
-from tests.support.cluster import Cluster, Clusters
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.waiting import until
 
 

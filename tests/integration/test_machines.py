@@ -3,7 +3,7 @@
 from contextlib import closing
 from pathlib import Path
 
-from tests.support.machines import Machines
+from tests.support.linux.machines import Machines
 from tests.support.paths import EXAMPLES, ROOT
 
 

@@ -3,7 +3,7 @@
 import asyncio
 
 from swarm.manager.attention.sender import send_message
-from tests.support.webhook import Webhook, serve_webhook
+from tests.support.loopback.webhook import Webhook, serve_webhook
 
 
 def send(webhook: Webhook, body: str = "hello", query: str = "") -> str:

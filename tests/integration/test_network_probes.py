@@ -15,7 +15,7 @@ from swarm.node.check import has_link_type
 from swarm.worker.core.network.facts import inner_address
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
-from tests.support.namespaces import enter_network, run_in_empty_network
+from tests.support.linux.namespaces import enter_network, run_in_empty_network
 from tests.support.needs import needs
 from tests.support.waiting import until
 

@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from swarm import api
-from tests.support.daemons import Daemon, Daemons, leader_of, settled
-from tests.support.disks import mount_tmpfs
+from tests.support.linux.disks import mount_tmpfs
+from tests.support.loopback.daemons import Daemon, Daemons, leader_of, settled
 from tests.support.waiting import until
 
 

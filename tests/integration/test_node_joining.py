@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from swarm import api
-from tests.support.daemons import Daemons, settled
+from tests.support.loopback.daemons import Daemons, settled
 from tests.support.waiting import until
 
 

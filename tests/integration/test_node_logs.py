@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Iterator
 
 from swarm import api
-from tests.support.daemons import Daemon, Daemons
+from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.waiting import until
 
 

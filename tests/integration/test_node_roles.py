@@ -8,7 +8,7 @@ import pytest
 
 from swarm import api
 from swarm.security.certificates import validity_of
-from tests.support.daemons import (
+from tests.support.loopback.daemons import (
     Daemon,
     Daemons,
     settled,

@@ -5,9 +5,9 @@ import pytest
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.manager.attention.sender import hide_url
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
+from tests.support.loopback.webhook import SECRET, serve_webhook
 from tests.support.waiting import until
-from tests.support.webhook import SECRET, serve_webhook
 
 
 def test_paused_update_reaches_a_webhook(cluster: Cluster, sdk: Client) -> None:

@@ -29,12 +29,12 @@ from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
-from tests.support.builder import Builder
-from tests.support.docker_registry import DockerRegistry, skopeo
-from tests.support.image_node import a_node_bundle
+from tests.support.agent.builder import Builder
+from tests.support.agent.image_node import a_node_bundle
+from tests.support.agent.runtimes import make_run
+from tests.support.docker.registry import DockerRegistry, skopeo
+from tests.support.images.registry import Registry
 from tests.support.needs import needs
-from tests.support.registry import Registry
-from tests.support.task_runs import make_run
 
 pytestmark = needs("root", "skopeo", "dockerd")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "how-to" / "use-from-python.md"

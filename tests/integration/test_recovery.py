@@ -15,8 +15,8 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
-from tests.support.cluster import Cluster
-from tests.support.daemons import Daemon, Daemons, follower_of, leader_of
+from tests.support.loopback.cluster import Cluster
+from tests.support.loopback.daemons import Daemon, Daemons, follower_of, leader_of
 from tests.support.waiting import WAIT_S, until
 
 _CERTIFICATE_FILES = ("node.key", "node.crt", "root.crt")

@@ -20,10 +20,10 @@ from swarm.model.login import Login
 from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
 from swarm.security.certificates import create_request
 from swarm.security.user_tokens import format_token, parse_token
-from tests.support.cluster import Cluster, Clusters
-from tests.support.docker_cli import DockerCli
-from tests.support.docker_registry import skopeo, versions, write_app
-from tests.support.leftovers import processes_of
+from tests.support.docker.cli import DockerCli
+from tests.support.docker.registry import skopeo, versions, write_app
+from tests.support.linux.leftovers import processes_of
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.needs import OCI, needs
 from tests.support.users import create_user
 from tests.support.waiting import until

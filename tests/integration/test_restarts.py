@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from tests.support.daemons import Daemons, leader_of, settled
-from tests.support.machines import Machines
+from tests.support.linux.machines import Machines
+from tests.support.loopback.daemons import Daemons, leader_of, settled
 from tests.support.networks.lab import STATE, SWARMD, Node, use_machines
 from tests.support.waiting import until
 

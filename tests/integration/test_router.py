@@ -38,9 +38,9 @@ from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_
 from swarm.worker.network.router import Router, RouterError, remove_router
 from swarm.worker.runtime.port import Identity, TaskNetwork
 from swarm.worker.runtime.processes import ProcessId, is_alive, send_signal
+from tests.support.agent.routes import RouteFeed
 from tests.support.needs import needs
 from tests.support.paths import ROOT
-from tests.support.routes import RouteFeed
 from tests.support.waiting import until
 
 pytestmark = needs("root", "ip", "nft", "iptables", "conntrack", "ethtool")

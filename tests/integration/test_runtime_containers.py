@@ -47,9 +47,9 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
-from tests.support.database_image import DATABASE, write_database_image
+from tests.support.agent.runtimes import make_run
+from tests.support.images.database import DATABASE, write_database_image
 from tests.support.needs import OCI, require
-from tests.support.task_runs import make_run
 from tests.support.waiting import until
 
 # This is longer than a test may run, so a stop returns only if the task exits by itself.

@@ -19,8 +19,8 @@ from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import ExecOptions, Identity, Runtime, RuntimeFailed, RuntimeRefused
+from tests.support.agent.runtimes import make_run
 from tests.support.needs import DOCKER, needs
-from tests.support.task_runs import make_run
 
 pytestmark = needs(*DOCKER, "python3-venv", "mount")
 

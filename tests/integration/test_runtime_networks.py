@@ -18,9 +18,9 @@ from swarm.worker.network.router import Router
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.select import driver_class
-from tests.support.leftovers import network_files_of
+from tests.support.agent.runtimes import make_run
+from tests.support.linux.leftovers import network_files_of
 from tests.support.needs import OCI, needs
-from tests.support.task_runs import make_run
 
 pytestmark = needs(*OCI)
 docker_only = pytest.mark.parametrize("node", ["docker"], indirect=True)

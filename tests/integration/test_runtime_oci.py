@@ -32,8 +32,8 @@ from swarm.worker.runtime.port import (
     TaskRun,
 )
 from swarm.worker.runtime.processes import ProcessId, wait_gone
+from tests.support.agent.runtimes import make_run
 from tests.support.needs import OCI, needs, require
-from tests.support.task_runs import make_run
 from tests.support.waiting import WAIT_S
 
 pytestmark = needs(*OCI)

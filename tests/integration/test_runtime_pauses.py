@@ -21,8 +21,8 @@ from swarm.worker.runtime.select import driver_class
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.snapshot import take_snapshot
+from tests.support.agent.runtimes import make_run
 from tests.support.needs import OCI, TRANSFERS, needs
-from tests.support.task_runs import make_run
 from tests.support.waiting import until
 
 pytestmark = needs(*OCI, *TRANSFERS)

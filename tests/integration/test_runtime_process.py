@@ -31,9 +31,9 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
-from tests.support.disks import mount_tmpfs
+from tests.support.agent.runtimes import make_run
+from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import needs
-from tests.support.task_runs import make_run
 from tests.support.waiting import WAIT_S
 
 

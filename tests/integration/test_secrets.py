@@ -9,8 +9,8 @@ from pathlib import Path
 
 from swarm.local import processes, record
 from swarm.worker.runtime.task_files import memory_folders
-from tests.support.cluster import Cluster, Clusters
-from tests.support.leftovers import files_containing
+from tests.support.linux.leftovers import files_containing
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.waiting import until
 
 # The process runtime passes the directories in variables, while containers use Docker's paths.

@@ -10,7 +10,7 @@ import pytest
 
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
-from tests.support.heredocs import HEREDOCS, run_heredoc
+from tests.support.images.heredocs import HEREDOCS, run_heredoc
 from tests.support.needs import needs
 
 SWARMCTL = Path(sys.executable).with_name("swarmctl")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from swarm import api
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
 from tests.support.waiting import until
 
 

@@ -12,9 +12,9 @@ from swarm.host.sockets import datagrams
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.ports import PortError
 from swarm.worker.runtime.port import Endpoint, Port
-from tests.support import udp
+from tests.support.agent import udp
+from tests.support.agent.udp import LOOPBACK, TARGET, Node, free_port
 from tests.support.needs import needs
-from tests.support.udp import LOOPBACK, TARGET, Node, free_port
 from tests.support.waiting import WAIT_S
 
 node = udp.node

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.leftovers import check_new_logs
-from tests.support.machines import Machine
+from tests.support.linux.leftovers import check_new_logs
+from tests.support.linux.machines import Machine
 from tests.support.needs import TRANSFERS, needs
 from tests.support.pages import installed_machines
 from tests.support.upgrades.kept import (

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm.cli.main import main
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
 
 Swarmctl = Callable[..., tuple[int, str, str]]
 

@@ -26,9 +26,9 @@ from swarm.worker.volumes import pipe
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.passes import RSYNC_FLAGS
 from swarm.worker.volumes.sandbox import Sandbox
-from tests.support.disks import mount_tmpfs
+from tests.support.agent.runtimes import make_run
+from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
-from tests.support.task_runs import make_run
 from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
 from tests.support.volumes.odd_files import describe_tree, odd_files
 

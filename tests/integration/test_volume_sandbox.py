@@ -13,7 +13,7 @@ import pytest
 
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.sandbox import Sandbox
-from tests.support.disks import mount_tmpfs
+from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import needs
 
 pytestmark = needs("root", "bwrap")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.cluster import Cluster, on_oci
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 

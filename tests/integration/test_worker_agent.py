@@ -34,8 +34,8 @@ from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import HealthStatus, RuntimeFailed, RuntimeRefused
-from tests.support.fake_runtime import FakeRuntime
-from tests.support.routes import build_routes
+from tests.support.agent.routes import build_routes
+from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
 
 CLUSTER = "c" * 25

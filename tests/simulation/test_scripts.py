@@ -37,7 +37,7 @@ from swarm.simulation.world.containers import BROKEN_IMAGE
 from swarm.simulation.world.control import Change, Steps
 from swarm.simulation.world.loop import Wait, spawn
 from swarm.simulation.world.machine import ADDRESSES, Machine
-from tests.support.planted_bugs import (
+from tests.support.simulation.planted_bugs import (
     BUGS,
     CONVERGES,
     OVERLAP,

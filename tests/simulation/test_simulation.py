@@ -7,7 +7,7 @@ import pytest
 from swarm.simulation import runner
 from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario, draw_scenario
 from swarm.simulation.simulation import Result, simulate
-from tests.support.simulator import GATE_SEEDS, check_seed_passes, run_simulator
+from tests.support.simulation.seeds import GATE_SEEDS, check_seed_passes, run_simulator
 
 
 @pytest.mark.parametrize("seed", GATE_SEEDS)

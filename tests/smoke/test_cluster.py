@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarm import api
-from tests.support.cluster import Cluster, Clusters
-from tests.support.daemons import Daemons, settled
+from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.daemons import Daemons, settled
 from tests.support.waiting import until
 
 PORT = 8070

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.simulator import SMOKE_BUGS, SMOKE_SEEDS, check_seed_passes, find_bug
+from tests.support.simulation.seeds import SMOKE_BUGS, SMOKE_SEEDS, check_seed_passes, find_bug
 
 
 @pytest.mark.parametrize("seed", SMOKE_SEEDS)

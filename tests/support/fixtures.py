@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from swarm.client import Client
-from tests.support.cluster import Cluster, Clusters
-from tests.support.daemons import Daemons
-from tests.support.docker_cli import DockerCli
-from tests.support.engine import INSTALLED, KINDS, run_engine
-from tests.support.leftovers import check_new_logs
+from tests.support.docker.cli import DockerCli
+from tests.support.docker.engine import INSTALLED, KINDS, run_engine
+from tests.support.images.registry import serve_registry
+from tests.support.linux.leftovers import check_new_logs
+from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.daemons import Daemons
 from tests.support.needs import require
-from tests.support.registry import serve_registry
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

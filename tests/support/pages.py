@@ -21,7 +21,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.machines import Machine, Machines
+from tests.support.linux.machines import Machine, Machines
 from tests.support.paths import EXAMPLES, ROOT
 
 DOCS = ROOT / "docs"

@@ -1,7 +1,7 @@
 """Users and callers for tests."""
 
 from swarm import api
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
 
 # The caller on a manager's unix socket.
 ROOT = api.Caller(kind=api.CALLER_KIND_SOCKET, who="root")

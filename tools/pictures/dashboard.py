@@ -18,11 +18,11 @@ from typing import Any
 from PIL import Image
 from playwright.sync_api import Page
 
-from tests.support.browser import open_page, run_chromium
-from tests.support.cluster import Cluster, Clusters
-from tests.support.dashboards import run_dashboard
+from tests.support.dashboard.browser import open_page, run_chromium
+from tests.support.dashboard.server import run_dashboard
+from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.shop import copy_shop, load_shop_images
 from tests.support.paths import ROOT
-from tests.support.shop import copy_shop, load_shop_images
 
 OUT = ROOT / "docs" / "pictures"
 WINDOW = {"width": 1240, "height": 730}

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from swarm import api
 from swarm.client import Client
-from tests.support.daemons import Daemon, Daemons, leader_of
+from tests.support.loopback.daemons import Daemon, Daemons, leader_of
 from tests.support.waiting import WAIT_S, until
 
 MARKER = "hunter2"

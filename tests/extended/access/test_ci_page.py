@@ -9,9 +9,9 @@ from pathlib import Path
 from ruamel.yaml import YAML
 
 from tests.e2e.test_shop import await_title, pytestmark
-from tests.support.docker_registry import write_app
+from tests.support.docker.registry import write_app
+from tests.support.loopback.shop import copy_shop, load_shop_images, read_title
 from tests.support.pages import DOCS, blocks_of
-from tests.support.shop import copy_shop, load_shop_images, read_title
 
 __all__ = ["pytestmark"]
 

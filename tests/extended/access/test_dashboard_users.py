@@ -6,9 +6,9 @@ import pytest
 from playwright.sync_api import expect
 
 from swarm import api
-from tests.support.browser import TIMEOUT_MS, WINDOW, edit_definition, press
-from tests.support.browser_fixtures import browser, enter_quiet_network
-from tests.support.dashboards import run_dashboard, write_certificate
+from tests.support.dashboard.browser import TIMEOUT_MS, WINDOW, edit_definition, press
+from tests.support.dashboard.fixtures import browser, enter_quiet_network
+from tests.support.dashboard.server import run_dashboard, write_certificate
 from tests.support.users import create_user
 from tests.support.waiting import until
 

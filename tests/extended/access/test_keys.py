@@ -132,7 +132,7 @@ def test_stolen_leader_is_locked_out(lab: Lab, token: str) -> None:
             "hosts": [node.address for node in others],
             "agents": {node.id: node.description.images.address for node in ready},
         }
-        thief = f"{sys.executable} -m tests.support.thief /run/loot"
+        thief = f"{sys.executable} -m tests.support.hostile.thief /run/loot"
         results = outside.shell(f"cd {ROOT}; {thief} {shlex.quote(json.dumps(targets))}")
         codes = {line.split()[0] for line in results.splitlines()}
         assert codes == {"PERMISSION_DENIED", "UNAUTHENTICATED"}, results

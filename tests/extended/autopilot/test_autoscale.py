@@ -3,8 +3,8 @@
 import time
 from pathlib import Path
 
-from tests.support.cluster import Clusters
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 DOWN_AFTER_S = 16

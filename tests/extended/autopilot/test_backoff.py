@@ -2,7 +2,7 @@
 
 from swarm import api
 from swarm.model.units import NS_PER_SECOND
-from tests.support.cluster import Clusters
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 

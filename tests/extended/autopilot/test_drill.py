@@ -7,8 +7,8 @@ import json
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.browser import press
-from tests.support.cluster import Cluster, Clusters
+from tests.support.dashboard.browser import press
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.waiting import until
 
 QUICK = ("--update-monitor", "1ms", "--stop-grace-period", "0s")

@@ -8,8 +8,8 @@ import pytest
 
 from swarm.client import Client
 from swarm.model.updates import awaits_promotion
-from tests.support.cluster import Cluster, on_oci
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 
 STACK_FILE = """\

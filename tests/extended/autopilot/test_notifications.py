@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, Clusters
+from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.webhook import SECRET, Webhook, serve_webhook
 from tests.support.waiting import until
-from tests.support.webhook import SECRET, Webhook, serve_webhook
 
 # A node's problem is sent after 70 s, and a service's after 130 s.
 MESSAGE_WITHIN_S = 180

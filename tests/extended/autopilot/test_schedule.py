@@ -12,7 +12,7 @@ import pytest
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.model.units import NS_PER_SECOND
-from tests.support.cluster import Cluster, Clusters, on_oci
+from tests.support.loopback.cluster import Cluster, Clusters, on_oci
 from tests.support.waiting import until
 
 PERIOD_NS = 5 * NS_PER_SECOND

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from tests.support.leftovers import files_containing
+from tests.support.linux.leftovers import files_containing
 from tests.support.networks.lab import AGENT, STATE, Lab, start_lab
 from tests.support.volumes.database import MARKER, Database, UnsoundError, check_copy_sound
 from tests.support.volumes.s3 import PASSWORD, S3, SECRET_KEY, serve_s3, target_command

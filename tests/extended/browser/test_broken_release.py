@@ -4,8 +4,8 @@ import json
 
 from playwright.sync_api import expect
 
-from tests.support.browser import summary_of
-from tests.support.cluster import on_oci
+from tests.support.dashboard.browser import summary_of
+from tests.support.loopback.cluster import on_oci
 
 pytestmark = on_oci
 

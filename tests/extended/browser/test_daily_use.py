@@ -9,8 +9,15 @@ import pytest
 from playwright.sync_api import expect
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.browser import WINDOW, create, deploy_wiki, edit_definition, press, summary_of
-from tests.support.cluster import on_oci
+from tests.support.dashboard.browser import (
+    WINDOW,
+    create,
+    deploy_wiki,
+    edit_definition,
+    press,
+    summary_of,
+)
+from tests.support.loopback.cluster import on_oci
 from tests.support.paths import ROOT
 from tests.support.users import create_user
 from tests.support.waiting import until

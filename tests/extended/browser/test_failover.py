@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.browser import TIMEOUT_MS
-from tests.support.cluster import Clusters
+from tests.support.dashboard.browser import TIMEOUT_MS
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.xdist_group("five-nodes")

@@ -5,8 +5,8 @@ from contextlib import contextmanager
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.browser import press
-from tests.support.made_up_blog import MadeUpBlog
+from tests.support.dashboard.browser import press
+from tests.support.dashboard.made_up_blog import MadeUpBlog
 
 PHONE = {"width": 390, "height": 740}
 

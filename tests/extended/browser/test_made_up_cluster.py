@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import expect
 
 from swarm import api
-from tests.support.made_up_cluster import MadeUpCluster
-from tests.support.programs_cluster import NEVER, ProgramsCluster, service
+from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
+from tests.support.dashboard.made_up_cluster import MadeUpCluster
 from tests.support.waiting import until
 
 MARKUP = '<img src=x onerror="document.body.remove()">'

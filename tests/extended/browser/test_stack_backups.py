@@ -3,7 +3,7 @@
 from playwright.sync_api import expect
 
 from swarm import api
-from tests.support.browser import press
+from tests.support.dashboard.browser import press
 from tests.support.needs import TRANSFERS, needs
 from tests.support.users import create_user
 from tests.support.waiting import until

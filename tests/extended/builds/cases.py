@@ -12,7 +12,7 @@ from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.extended.builds.contents import Contents, read_contents
-from tests.support.debian_images import write_debian_image
+from tests.support.images.debian import write_debian_image
 from tests.support.needs import find_program
 
 # A client runs `docker` or `swarmctl` with these words.

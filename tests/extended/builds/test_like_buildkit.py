@@ -15,10 +15,10 @@ import pytest
 
 from tests.extended.builds.cases import CASES, Client, CommandError, load_bases
 from tests.extended.builds.contents import Contents, list_differences
-from tests.support import current_docker
-from tests.support.cluster import Clusters
-from tests.support.docker_cli import DockerCli
-from tests.support.engine import CLASSIC_STORE, CONTAINERD_STORE, run_engine
+from tests.support.docker import current_docker
+from tests.support.docker.cli import DockerCli
+from tests.support.docker.engine import CLASSIC_STORE, CONTAINERD_STORE, run_engine
+from tests.support.loopback.cluster import Clusters
 from tests.support.needs import DOCKER, needs
 
 pytestmark = needs(*DOCKER, "python3-venv")

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
 from tests.support.clients.suites import DOCKER_PY, Package
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 
 pytestmark = pytest.mark.timeout(1200)
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import on_oci
-from tests.support.docker_cli import DockerCli
-from tests.support.docker_registry import write_app
+from tests.support.docker.cli import DockerCli
+from tests.support.docker.registry import write_app
+from tests.support.loopback.cluster import on_oci
 from tests.support.needs import find_program
 
 pytestmark = on_oci

@@ -6,7 +6,7 @@ import json
 from collections import Counter
 
 from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 from tests.support.waiting import until
 
 WAIT_S = 60.0

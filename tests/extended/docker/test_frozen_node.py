@@ -1,7 +1,7 @@
 """Docker's client learns that a node didn't answer."""
 
-from tests.support.cluster import Clusters
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from tests.support.database_image import write_database_image
-from tests.support.debian_images import write_postgres_image
+from tests.support.images.database import write_database_image
+from tests.support.images.debian import write_postgres_image
 from tests.support.needs import find_program
 from tests.support.networks.lab import Node, use_machines
 from tests.support.pages import MOVING_PAGE, blocks_of, installed_machines, run_blocks

@@ -17,7 +17,7 @@ from tests.integration.test_runtime_networks import (
     test_host_shares_the_network_and_none_has_loopback,
     test_task_prepared_before_a_restart_gets_its_links,
 )
-from tests.support.leftovers import mounts_of, processes_of
+from tests.support.linux.leftovers import mounts_of, processes_of
 from tests.support.needs import OCI, needs, require
 from tests.support.waiting import until
 

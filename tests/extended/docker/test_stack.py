@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from tests.support.cluster import Clusters
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 FILES = {

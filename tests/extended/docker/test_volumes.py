@@ -10,7 +10,7 @@ from tests.extended.nodes.test_image_volume import (
     keeps_its_volume_until_it_is_pruned,
 )
 from tests.integration.test_volumes import create, volumes
-from tests.support.cluster import Clusters
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 

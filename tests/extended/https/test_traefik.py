@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
 from tests.support.https.site import DOMAIN, STACK_FILE, Site, start_site
 from tests.support.https.visitor import Visitor
 from tests.support.needs import find_program

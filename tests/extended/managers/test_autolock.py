@@ -2,7 +2,7 @@
 
 from swarm import api
 from tests.integration.test_autolock import secrets_in, swarmctl, unlock_key_of
-from tests.support.daemons import Daemons, follower_of
+from tests.support.loopback.daemons import Daemons, follower_of
 from tests.support.waiting import until
 
 

@@ -14,7 +14,7 @@ from swarm.model.networks import JOIN_PORT
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import create_request
 from swarm.security.tls import manager_channel
-from tests.support.daemons import CALL_TIMEOUT_S, Daemons
+from tests.support.loopback.daemons import CALL_TIMEOUT_S, Daemons
 
 MIB = 1 << 20
 

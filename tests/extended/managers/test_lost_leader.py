@@ -11,8 +11,8 @@ from swarm.local import record
 from tests.integration.test_node_failures import processes, service_names
 from tests.integration.test_node_logs import create, service
 from tests.integration.test_node_roles import is_worker, refused
-from tests.support.cluster import Clusters
-from tests.support.daemons import (
+from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.daemons import (
     Daemon,
     Daemons,
     leader_of,

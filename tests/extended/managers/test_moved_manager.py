@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.machines import Machine, Machines
+from tests.support.linux.machines import Machine, Machines
 from tests.support.needs import needs
 from tests.support.waiting import until
 

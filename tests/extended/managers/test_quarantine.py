@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, Clusters
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.waiting import until
 
 # This code is injected into the test's daemons, and raises an exception for specially named

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from tests.support.daemons import Daemons, leader_of, settled
+from tests.support.loopback.daemons import Daemons, leader_of, settled
 from tests.support.needs import needs
 from tests.support.waiting import until
 

@@ -13,7 +13,7 @@ import pytest
 
 from swarm import api
 from swarm.model.features import FEATURE_LEVEL
-from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, settled
+from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, settled
 from tests.support.needs import needs
 from tests.support.upgrades.old_release import unpack_old_release
 from tests.support.waiting import until

@@ -16,7 +16,7 @@ from prometheus_client.samples import Sample
 from swarm import api
 from swarm.client import NotFoundError
 from swarm.manager.metrics import EVERY_MANAGER
-from tests.support.leftovers import check_log
+from tests.support.linux.leftovers import check_log
 from tests.support.monitoring.stack import (
     ALERTMANAGER_IMAGE,
     DASHBOARD,

@@ -26,7 +26,7 @@ from prometheus_client.samples import Sample
 from swarm.local import cluster as clusters
 from swarm.local import processes, record
 from swarm.worker.runtime.processes import ProcessId, process_tree
-from tests.support.cluster import Cluster, Clusters
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.needs import require
 from tests.support.waiting import until
 

@@ -9,8 +9,8 @@ import pytest
 
 from swarm.simulation.hunt import choose_setup
 from swarm.simulation.runner import Setup
-from tests.support.planted_bugs import BUGS
-from tests.support.simulator import check_seed_passes, find_bug, run_simulator
+from tests.support.simulation.planted_bugs import BUGS
+from tests.support.simulation.seeds import check_seed_passes, find_bug, run_simulator
 
 
 # Bugs with the same recipe get the same process, so that they share the run without a bug.

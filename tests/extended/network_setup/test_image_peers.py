@@ -24,8 +24,8 @@ from swarm.security.certificates import (
     key_id_of_request,
 )
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.image_node import a_node_bundle
-from tests.support.machines import Machines
+from tests.support.agent.image_node import a_node_bundle
+from tests.support.linux.machines import Machines
 from tests.support.needs import needs
 from tests.support.paths import ROOT
 
@@ -49,7 +49,7 @@ class Node:
             now=datetime.now(UTC),
         )  # fmt: skip
         self._process = subprocess.Popen(
-            host.command(sys.executable, str(ROOT / "tests/support/image_node.py")),
+            host.command(sys.executable, str(ROOT / "tests/support/agent/image_node.py")),
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
         self.tell(

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.leftovers import check_log, remove_objects
+from tests.support.linux.leftovers import check_log, remove_objects
 from tests.support.needs import DOCKER, needs
 from tests.support.networks.lab import Node, start_lab
 from tests.support.networks.settings import FULL_SIZE

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.leftovers import check_log
+from tests.support.linux.leftovers import check_log
 from tests.support.needs import needs
 from tests.support.networks.lab import Lab, Node, start_lab
 from tests.support.networks.traffic import list_published, wait_until_balanced

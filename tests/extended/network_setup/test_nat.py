@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.client import SwarmError
-from tests.support.machines import Machines
+from tests.support.linux.machines import Machines
 from tests.support.needs import needs
 from tests.support.networks.lab import Lab, Node, use_machines, write_image
 from tests.support.waiting import WAIT_S, until

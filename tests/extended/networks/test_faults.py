@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import pytest
 
 from swarm.worker.network.kernel.namespace import Namespace
-from tests.support.leftovers import remove_objects
+from tests.support.linux.leftovers import remove_objects
 from tests.support.networks.kernel_state import read_settled_state, wait_for_state
 from tests.support.networks.lab import AGENT, SLOW_HEARTBEAT, Lab, Node
 from tests.support.networks.settings import FULL_SIZE, runs_on

@@ -9,8 +9,8 @@ from tests.integration.test_docker_socket import (
     call,
     swarm_header,
 )
-from tests.support.daemons import Daemons
-from tests.support.docker_cli import DockerCli
+from tests.support.docker.cli import DockerCli
+from tests.support.loopback.daemons import Daemons
 
 
 def test_init_and_recovery_store_the_spec_that_was_sent(daemons: Daemons) -> None:

@@ -10,7 +10,7 @@ import sys
 from tests.integration.test_attach import (
     Terminal,
 )
-from tests.support.cluster import Clusters
+from tests.support.loopback.cluster import Clusters
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S, until
 

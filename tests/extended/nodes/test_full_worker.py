@@ -8,7 +8,7 @@ from tests.integration.test_node_failures import (
     fill,
     small_disk,
 )
-from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
+from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
 from tests.support.waiting import until
 
 __all__ = ["small_disk"]

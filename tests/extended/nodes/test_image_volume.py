@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 
 from tests.integration.test_volumes import volumes
-from tests.support.cluster import Cluster, Clusters
-from tests.support.database_image import DATABASE, write_database_image
+from tests.support.images.database import DATABASE, write_database_image
+from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.waiting import until
 
 

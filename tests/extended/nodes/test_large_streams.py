@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.docker_registry import start_registry_on
-from tests.support.large_image import write_large_image
+from tests.support.docker.registry import start_registry_on
+from tests.support.images.large import write_large_image
 from tests.support.needs import require
 from tests.support.networks.lab import STATE, Lab, Node, start_lab
 

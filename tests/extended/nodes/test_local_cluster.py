@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from swarm.local import processes, record
-from tests.support.cluster import Clusters
-from tests.support.leftovers import mounts_of, processes_of
+from tests.support.linux.leftovers import mounts_of, processes_of
+from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.machines import Machines
+from tests.support.linux.machines import Machines
 from tests.support.pages import NEEDS_SSH, ROOT, Shell, installed_machines
 
 SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
@@ -40,7 +40,7 @@ cat >serve.py <<END
 import sys, threading
 from pathlib import Path
 sys.path.insert(0, "/root/swarm")
-from tests.support.registry import Registry, serve_registry
+from tests.support.images.registry import Registry, serve_registry
 with serve_registry(Path("served"), ("", 443), Path("registry.pem")):
     Registry.tags["db:latest"] = Registry.tags["public/app:1"]
     threading.Event().wait()

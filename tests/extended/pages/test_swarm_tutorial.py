@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.clients.docker_hub import start_dns_server
 from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 from tests.support.waiting import WAIT_S, until
 
 pytestmark = pytest.mark.timeout(600)

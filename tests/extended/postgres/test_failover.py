@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from tests.support.images.patroni import provide_base_image
 from tests.support.needs import TRANSFERS, needs
 from tests.support.networks.lab import Lab, Node, Task, start_lab
 from tests.support.paths import EXAMPLES
-from tests.support.patroni_image import provide_base_image
 from tests.support.volumes.s3 import target_command
 from tests.support.waiting import until
 

@@ -14,7 +14,7 @@ import pytest
 
 from swarm.client.operations.convergence import wait_for_removal
 from swarm.model.limits import SENT_BYTES_MAX, SENT_FILES_MAX
-from tests.support.debian_images import write_nginx_image, write_postgres_image
+from tests.support.images.debian import write_nginx_image, write_postgres_image
 from tests.support.needs import needs
 from tests.support.networks.lab import SLOW_HEARTBEAT, STATE, Lab, start_lab
 from tests.support.volumes.transfers import (

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, Clusters
+from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.quickstart import deploy_visits, follow_hints, run_quickstart
 from tests.support.needs import BY_RUNTIME, require
 from tests.support.paths import ROOT
-from tests.support.quickstart import deploy_visits, follow_hints, run_quickstart
 from tests.support.waiting import until
 
 # Like an ordinary user in the group `docker`, these nodes may not create a router.

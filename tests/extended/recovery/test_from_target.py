@@ -9,7 +9,7 @@ import pytest
 from swarm import api
 from swarm.client import Client
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.leftovers import check_log
+from tests.support.linux.leftovers import check_log
 from tests.support.networks.lab import STATE, Node, use_machines
 from tests.support.pages import DOCS, blocks_of, installed_machines
 from tests.support.volumes.s3 import PASSWORD, S3

@@ -12,7 +12,7 @@ from swarm.images.layout import Layout
 from swarm.model.limits import IMAGES_PER_ARCHIVE_MAX, REPORTED_IMAGES_MAX
 from swarm.node.state import StateFolder
 from swarm.worker.images.archive import save_archives, write_manifest
-from tests.support.daemons import Daemon, Daemons
+from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.waiting import until
 
 COUNT = REPORTED_IMAGES_MAX + 100

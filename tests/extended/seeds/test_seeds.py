@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.simulator import EXTENDED_SEEDS, check_seed_passes
+from tests.support.simulation.seeds import EXTENDED_SEEDS, check_seed_passes
 
 LINES = Path(__file__).with_name("regressions.txt").read_text().splitlines()
 

@@ -7,8 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.test_shop import APP, STACK_DEPLOY, Shop, await_title, pytestmark
-from tests.support.cluster import Clusters
-from tests.support.shop import copy_shop, count_sold, load_shop_images, read_title, send_customers
+from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.shop import (
+    copy_shop,
+    count_sold,
+    load_shop_images,
+    read_title,
+    send_customers,
+)
 from tests.support.waiting import until
 
 __all__ = ["pytestmark"]

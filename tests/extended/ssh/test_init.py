@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 from tests.support.ssh.faults import SWARMD, dropping, find_processes, pausing, replace_program
 from tests.support.ssh.site import Site, start_site
 from tests.support.waiting import until

@@ -6,10 +6,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.debian_images import write_debian_image, write_postgres_image
-from tests.support.machines import Machine
-from tests.support.namespaces import enter_network
-from tests.support.shop import count_sold, read_title, send_customers
+from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.linux.machines import Machine
+from tests.support.linux.namespaces import enter_network
+from tests.support.loopback.shop import count_sold, read_title, send_customers
 from tests.support.ssh.faults import dropping, find_processes, pausing, start_swarmd, stop_swarmd
 from tests.support.ssh.releases import NEXT, OLD
 from tests.support.ssh.site import LOG, Site, start_site

@@ -5,7 +5,7 @@ import asyncio
 import aiohttp
 import pytest
 
-from tests.support.namespaces import enter_network
+from tests.support.linux.namespaces import enter_network
 from tests.support.ssh.faults import drop_packets, find_processes
 from tests.support.ssh.site import Site, start_site
 from tests.support.waiting import WAIT_S, until

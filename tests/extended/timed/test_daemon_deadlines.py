@@ -6,7 +6,7 @@ import time
 
 from swarm import api
 from tests.integration.test_node_failures import error_of, processes, service_names
-from tests.support.daemons import Daemons, leader_of, settled
+from tests.support.loopback.daemons import Daemons, leader_of, settled
 from tests.support.waiting import until
 
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.support.machines import Machine, Machines
+from tests.support.linux.machines import Machine, Machines
 from tests.support.paths import ROOT
 
 MANAGERS = ("manager-1", "manager-2", "manager-3")

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from tests.support.loopback.small_node import MIB, small_node
 from tests.support.needs import needs
-from tests.support.small_node import MIB, small_node
 from tests.support.waiting import until
 
 CLEANUP_S = 150.0

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
-from tests.support.expensive_templates import EXPENSIVE_TEMPLATES
+from tests.support.hostile.expensive_templates import EXPENSIVE_TEMPLATES
 
 
 @pytest.mark.parametrize("source", EXPENSIVE_TEMPLATES, ids=lambda source: source[:60])

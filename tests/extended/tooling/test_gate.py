@@ -50,7 +50,7 @@ def run_gate(folder: Path, tier: str, source: str) -> subprocess.CompletedProces
     (folder / "pytest.ini").touch()
     (folder / "tests" / tier).mkdir(parents=True)
     (folder / "tests" / tier / "test_it.py").write_text(source)
-    (folder / "conftest.py").write_text("pytest_plugins = ['tests.support.gate']")
+    (folder / "conftest.py").write_text("pytest_plugins = ['tests.support.plugin']")
     command = [sys.executable, "-m", "pytest", "--second-try", "-n2", "--dist=loadgroup"]
     environment = {**os.environ, "CI": "true", "PYTHONPATH": str(ROOT)}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.machines import Machine, Machines
+from tests.support.linux.machines import Machine, Machines
 from tests.support.needs import needs
 from tests.support.paths import ROOT
 

@@ -15,7 +15,7 @@ import pytest
 from swarm.simulation import runner
 from swarm.simulation.hunt import choose_setup
 from swarm.simulation.scenario import FAULTS, WORKLOADS
-from tests.support.simulator import run_simulator
+from tests.support.simulation.seeds import run_simulator
 from tests.support.waiting import WAIT_S
 
 

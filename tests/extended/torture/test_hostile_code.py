@@ -18,8 +18,8 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.model.local_calls import CONTROL_SOCKET
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support import strangers
-from tests.support.leftovers import check_log
+from tests.support.hostile import strangers
+from tests.support.linux.leftovers import check_log
 from tests.support.needs import needs
 from tests.support.networks.callers import QUERY_TIMEOUT_S
 from tests.support.networks.lab import STATE, Lab, Node, Task, start_lab

@@ -4,7 +4,7 @@ from collections.abc import Generator
 
 import pytest
 
-from tests.support.debian_images import write_postgres_image
+from tests.support.images.debian import write_postgres_image
 from tests.support.vms.vagrant import Machine, eventually, run_machines
 
 USE_DOCKER = """

@@ -16,9 +16,9 @@ from swarm.security.certificates import Role
 from swarm.worker.core import effects
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.port import LogQuery
-from tests.support.disks import mount_image, mount_tmpfs
+from tests.support.agent.runtimes import make_run
+from tests.support.linux.disks import mount_image, mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
-from tests.support.task_runs import make_run
 from tests.support.volumes.nodes import StepNode, StepNodes
 from tests.support.volumes.odd_files import describe_tree
 from tests.support.waiting import until

@@ -11,8 +11,8 @@ from swarm import api
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity
 from swarm.worker.volumes.snapshot import take_snapshot
+from tests.support.agent.runtimes import make_run
 from tests.support.needs import OCI, TRANSFERS, needs
-from tests.support.task_runs import make_run
 from tests.support.volumes import database
 from tests.support.waiting import until
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.loopback.webhook import serve_webhook
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, Lab, start_lab
 from tests.support.volumes.s3 import serve_s3, target_command
 from tests.support.volumes.transfers import (
@@ -16,7 +17,6 @@ from tests.support.volumes.transfers import (
     refusal_of,
 )
 from tests.support.waiting import until
-from tests.support.webhook import serve_webhook
 
 pytestmark = [needs_copy_programs, pytest.mark.timeout(600)]
 

@@ -18,7 +18,7 @@ import pytest
 
 from swarm import api
 from swarm.security.certificates import Role
-from tests.support.disks import mount_tmpfs
+from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
 from tests.support.volumes.odd_files import MIB, describe_tree

@@ -26,9 +26,9 @@ from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import VolumeSize
 from swarm.worker.volumes.restic import Restic
-from tests.support.disks import mount_image, mount_tmpfs
+from tests.support.agent.runtimes import make_run
+from tests.support.linux.disks import mount_image, mount_tmpfs
 from tests.support.needs import TRANSFERS, needs
-from tests.support.task_runs import make_run
 from tests.support.volumes.odd_files import MIB, describe_tree, odd_files
 from tests.support.volumes.repository import PASSWORD, Steps, serve_repository
 from tests.support.volumes.s3 import S3, SECRET_KEY, serve_s3

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.support.debian_images import write_postgres_image
+from tests.support.images.debian import write_postgres_image
 from tests.support.networks.lab import use_machines
 from tests.support.pages import installed_machines
 from tests.support.volumes.rows import Rows

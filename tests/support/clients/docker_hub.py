@@ -12,7 +12,7 @@ from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 
 _NAMES = ("docker.io", "registry-1.docker.io")
 _CERTIFICATE = "/root/hub/cert.pem"

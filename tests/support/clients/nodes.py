@@ -7,7 +7,7 @@ from collections.abc import Generator
 from contextlib import closing, contextmanager
 
 from tests.support.clients.docker_hub import TRUST, start_docker_hub
-from tests.support.machines import Machine, Machines
+from tests.support.linux.machines import Machine, Machines
 from tests.support.needs import require
 from tests.support.paths import ROOT
 

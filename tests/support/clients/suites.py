@@ -17,7 +17,7 @@ from xml.etree import ElementTree
 
 from tests.support.clients.docker_hub import TRUST
 from tests.support.clients.nodes import DOCKER_HOST
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 
 # Many of their tests sleep or poll for a fixed time, which a busy machine can exceed.
 _ATTEMPTS = 3

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import dns.message
 import dns.rcode
 
-from tests.support.namespaces import enter_network
+from tests.support.linux.namespaces import enter_network
 
 TIMEOUT_S = 10.0
 QUERY_TIMEOUT_S = 5.0  # This is glibc's default.

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.leftovers import check_new_logs, remove_objects
+from tests.support.linux.leftovers import check_new_logs, remove_objects
 from tests.support.needs import require
 from tests.support.networks.lab import SLOW_HEARTBEAT, STATE, Lab, Node, start_lab, start_local_lab
 

@@ -16,8 +16,8 @@ from swarm import api
 from swarm.client import Client
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.oci.cgroup import remove_group
-from tests.support.leftovers import read_log
-from tests.support.machines import Machine, Machines
+from tests.support.linux.leftovers import read_log
+from tests.support.linux.machines import Machine, Machines
 from tests.support.needs import require
 from tests.support.networks.callers import NAME_SERVER, Caller
 from tests.support.waiting import WAIT_S, until

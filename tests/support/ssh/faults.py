@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 from tests.support.ssh.site import LOG
 from tests.support.waiting import until
 

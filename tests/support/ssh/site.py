@@ -21,7 +21,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.machines import Machine, Machines
+from tests.support.linux.machines import Machine, Machines
 from tests.support.needs import require
 from tests.support.paths import ROOT
 from tests.support.ssh.releases import INSTALL_OLD, NEXT, OLD, build_old_release, build_wheel

@@ -29,8 +29,8 @@ from swarm.manager.core.store import Store
 from swarm.manager.storage.backup import BackupReader
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.node.state import StateFolder
-from tests.support.leftovers import read_log
-from tests.support.machines import Machine
+from tests.support.linux.leftovers import read_log
+from tests.support.linux.machines import Machine
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 

@@ -23,7 +23,7 @@ from swarm.worker.runtime.port import Identity
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
-from tests.support.image_node import a_node_bundle
+from tests.support.agent.image_node import a_node_bundle
 
 TRANSFER = "transfer1"
 

@@ -22,7 +22,7 @@ from swarm.worker.volumes.pipe import SOCKETS, Pipes
 from swarm.worker.volumes.restic import Restic
 from swarm.worker.volumes.sandbox import Sandbox
 from swarm.worker.volumes.sftp import SFTP_SERVER
-from tests.support.fake_runtime import FakeRuntime
+from tests.support.fakes.runtime import FakeRuntime
 
 PASSWORD, KEY = "password-of-the-user", "key-of-the-nodes"
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from swarm import api
-from tests.support.leftovers import check_log
+from tests.support.linux.leftovers import check_log
 from tests.support.needs import TRANSFERS, needs, require
 from tests.support.networks.lab import AGENT, SWARMD, Lab, Node
 from tests.support.waiting import WAIT_S, until

@@ -12,7 +12,7 @@ from swarm.cli import addon
 from swarm.client.operations.addons.floating_ip import judge_address
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import secrets_configs
-from tests.support.fake_builder import Builder
+from tests.support.fakes.builder import Builder
 
 HTTPS = ("addon", "enable", "https")
 OWN_AUTHORITY = "https://ca.example.com/acme"

@@ -5,11 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.macos import list_missing_names
+from tests.support.fakes.macos import list_missing_names
 from tests.support.paths import ROOT
 
 ON_MACOS = """
-from tests.support.macos import imitate_macos
+from tests.support.fakes.macos import imitate_macos
 imitate_macos()
 import importlib, pkgutil, sys
 from swarm.cli.__main__ import main

@@ -8,7 +8,7 @@ import pytest
 
 from swarm.client.operations import build_digests
 from swarm.manager.core.validate import images
-from tests.support.fake_builder import Builder
+from tests.support.fakes.builder import Builder
 
 SHOP = """\
 name: shop

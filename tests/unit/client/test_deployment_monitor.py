@@ -8,7 +8,7 @@ from swarm.client.operations.service_states import ServiceState
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.validate import service as validate
 from swarm.manager.core.validate import stack
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 
 NEVER = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
 ON_FAILURE = api.RestartPolicy(condition=api.RESTART_CONDITION_ON_FAILURE)

@@ -4,7 +4,7 @@ import pytest
 
 from swarm.images.dockerfile import DockerfileError, parse, with_syntax_image
 from swarm.images.downgrade import downgrade, find_misread, find_new_syntax
-from tests.support.heredocs import HEREDOCS, run_heredoc
+from tests.support.images.heredocs import HEREDOCS, run_heredoc
 
 
 @pytest.mark.parametrize("shell", ["sh", "bash"])

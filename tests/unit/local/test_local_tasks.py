@@ -10,7 +10,7 @@ from pathlib import Path
 from swarm.local import tasks
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 
 
 async def _left_behind(folder: Path) -> ProcessId:

@@ -9,8 +9,8 @@ from swarm import api
 from swarm.client.operations.deployment_monitor import DeploymentError, DeploymentMonitor
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.validate import releases, stack_rollback
-from tests.support.programs_cluster import NEVER, ProgramsCluster, service
-from tests.support.small_cluster import CPU, SECOND
+from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
+from tests.support.cores.small_cluster import CPU, SECOND
 
 SUCCEEDED, FAILED = api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_FAILED
 LONG_TRIAL = {"monitor_ns": 30 * SECOND}

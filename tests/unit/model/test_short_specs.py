@@ -1,7 +1,7 @@
 """Tests of what the limited sockets' lists show of a large spec."""
 
 from swarm.model.short_specs import shorten_spec
-from tests.support.stacks_with_users import spec_of
+from tests.support.cores.stacks_with_users import spec_of
 
 
 def test_large_spec_keeps_what_a_proxy_needs() -> None:

@@ -18,7 +18,7 @@ from swarm.worker.runtime.port import (
     LogLine,
     RuntimeFailed,
 )
-from tests.support.fake_runtime import FakeRuntime
+from tests.support.fakes.runtime import FakeRuntime
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

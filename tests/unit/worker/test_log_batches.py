@@ -12,8 +12,8 @@ from swarm.worker.logs import send_logs
 from swarm.worker.output_buffer import BATCH_LINES
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX
 from swarm.worker.runtime.port import LogLine, RuntimeFailed
-from tests.support.fake_runtime import FakeRuntime
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
+from tests.support.fakes.runtime import FakeRuntime
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from swarm.security.certificates import create_root
 from swarm.worker.images import resolver
 from swarm.worker.images.resolver import Resolver
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.registry import Registry, serve_registry
+from tests.support.images.registry import Registry, serve_registry
 
 
 @pytest.fixture
@@ -29,7 +29,9 @@ def registry(
     async def write_image_without_busybox(archive: Path, name: str) -> None:
         write_archive(archive, name, [Entry("etc")], {})
 
-    monkeypatch.setattr("tests.support.registry.write_demo_image", write_image_without_busybox)
+    monkeypatch.setattr(
+        "tests.support.images.registry.write_demo_image", write_image_without_busybox
+    )
     monkeypatch.setattr(Registry, "tokens", True)
     monkeypatch.setattr(resolver, "_CONNECT_S", 60.0)
     certificate = None

@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.support.machines import Machine
+from tests.support.linux.machines import Machine
 
 WORKING_FOLDER = "/root/files"
 _TIMEOUT_S = 120  # the slowest command is an update of three tasks with 10 seconds between them

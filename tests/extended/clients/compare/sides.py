@@ -15,10 +15,10 @@ from pathlib import Path
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.oci.cgroup import CGROUPS
 from tests.extended.clients.compare.script import WORKING_FOLDER, Part
-from tests.support import current_docker
 from tests.support.clients.docker_hub import TRUST, start_dns_server, start_docker_hub
 from tests.support.clients.nodes import INSTALL
-from tests.support.machines import Machine, Machines
+from tests.support.docker import current_docker
+from tests.support.linux.machines import Machine, Machines
 
 SIDES = ("docker", "swarm")
 # The next two scripts start or restart a machine's daemon. One is installed as `restart-daemon`.

@@ -15,7 +15,7 @@ import grpc
 
 from swarm import api
 from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
-from tests.support.daemons import Daemon
+from tests.support.loopback.daemons import Daemon
 
 WRITE_WITHIN_S = 5.0
 _PAUSE_S = 0.5

@@ -15,7 +15,7 @@ from swarm.security.certificates import KeyPair, create_request
 from swarm.security.node_keys import NodeBundle
 from tests.extended.torture.hostile.callers import Joiner, Sent, User, Worker
 from tests.extended.torture.hostile.health import Health
-from tests.support.daemons import Daemon, Daemons
+from tests.support.loopback.daemons import Daemon, Daemons
 
 _MANAGERS = 3
 _USERS_PER_MANAGER = 3

@@ -11,7 +11,7 @@ import pytest
 from swarm.gateways.certificates import orders
 from swarm.gateways.certificates.lease import LeaseObserver
 from swarm.gateways.certificates.orders import Certificate, Plan, Progress
-from tests.support.certificate_simulation import InvariantError, World, require
+from tests.support.simulation.certificates import InvariantError, World, require
 
 SEEDS = range(50)
 DOMAINS = {"a.example", "b.example", "c.example"}

@@ -13,8 +13,8 @@ from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.project_files import place_files
 from swarm.gateways.dashboard.definitions import edit_stack, read_pasted_stack, write_definition
 from swarm.manager.core.validate import stack
+from tests.support.cores.small_cluster import SmallCluster
 from tests.support.paths import ROOT
-from tests.support.small_cluster import SmallCluster
 
 DIGEST = f"@sha256:{'1' * 64}"
 EVERY_KEY = """

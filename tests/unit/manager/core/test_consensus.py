@@ -23,7 +23,7 @@ from swarm.manager.core.raft import MemoryStorage, Role
 from swarm.manager.core.raft.errors import RaftCorrupt
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import wrap
-from tests.support.manager_cores import creation_of
+from tests.support.cores.managers import creation_of
 
 
 def follower() -> Consensus:

@@ -12,7 +12,7 @@ from swarm.manager.core.proposer import Proposer
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import service
-from tests.support.manager_cores import new_core
+from tests.support.cores.managers import new_core
 
 
 def fail(*_: object) -> None:

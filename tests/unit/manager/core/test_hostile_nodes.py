@@ -15,7 +15,7 @@ from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import service
 from swarm.model.limits import ENTRY_BYTES_MAX, TIME_NS_MAX
-from tests.support.manager_cores import new_core
+from tests.support.cores.managers import new_core
 
 NOW_NS = 1_800_000_000 * 10**9
 WORKER = "w"

@@ -4,7 +4,7 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.state_machine import TICK_S
-from tests.support.manager_cores import manager_node, new_core
+from tests.support.cores.managers import manager_node, new_core
 
 
 def test_silent_learner_is_removed_without_extra_delay() -> None:

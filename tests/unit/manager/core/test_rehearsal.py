@@ -12,7 +12,7 @@ from swarm.manager.core.validate import service
 from swarm.manager.core.validate.roots import NewRoot
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 
 ROOT = NewRoot(b"new root", b"signed by the old root", b"new key", "worker", "manager")
 

@@ -6,7 +6,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Timing
 from swarm.manager.core.state_machine import TICK_S
 from swarm.manager.core.store.objects import deletion_of, wrap
-from tests.support.manager_cores import new_core
+from tests.support.cores.managers import new_core
 
 ANSWERS = {
     api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP,

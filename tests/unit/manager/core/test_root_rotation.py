@@ -17,7 +17,7 @@ from swarm.model.docker.cluster import cluster_to_json
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.roots import is_rotating, root_id_of, trusted_root_ids, trusted_roots
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 
 MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 NOW_NS = 10**18

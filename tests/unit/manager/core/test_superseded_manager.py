@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.state_machine import ManagerCore
-from tests.support.manager_cores import new_core
+from tests.support.cores.managers import new_core
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import service
 from swarm.model.messages import copy_with
-from tests.support.manager_cores import Managers, creation_of, manager_node, new_core
+from tests.support.cores.managers import Managers, creation_of, manager_node, new_core
 
 MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 NOT_LEADER = "this manager is not the leader"

@@ -9,7 +9,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import service
-from tests.support.manager_cores import new_core
+from tests.support.cores.managers import new_core
 
 
 class Leader:

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Limits, Template, TemplateError
-from tests.support.expensive_templates import EXPENSIVE_TEMPLATES
+from tests.support.hostile.expensive_templates import EXPENSIVE_TEMPLATES
 
 DATA: dict[str, object] = {
     "s": "str",

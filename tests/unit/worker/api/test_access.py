@@ -33,8 +33,8 @@ from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.images.fetcher import TICKET
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.port import RuntimeFailed
-from tests.support.fake_runtime import FakeRuntime
-from tests.support.image_node import a_node_bundle
+from tests.support.agent.image_node import a_node_bundle
+from tests.support.fakes.runtime import FakeRuntime
 
 OWN_MANAGER = {"own manager"}
 MANAGERS = {*OWN_MANAGER, "other manager"}

@@ -12,8 +12,8 @@ from swarm.worker.api.guard import Guard
 from swarm.worker.api.server import AgentServer
 from swarm.worker.api.usage import TaskNode
 from swarm.worker.runtime.port import RuntimeFailed
-from tests.support.fake_runtime import FakeRuntime
-from tests.support.image_node import a_node_bundle
+from tests.support.agent.image_node import a_node_bundle
+from tests.support.fakes.runtime import FakeRuntime
 
 # No other test takes ports on this address.
 HOST = "127.0.0.82"

@@ -6,7 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.core.network.names import Asker, NameTable
-from tests.support.routes import RouteFeed
+from tests.support.agent.routes import RouteFeed
 
 NUMBERS = {"proxy": 1, "shop": 2, "wiki": 3, "zvault": 4}  # The network zvault is encrypted.
 READY, STARTING, WAITING, STOPPING = (

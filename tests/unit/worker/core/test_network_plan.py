@@ -22,7 +22,7 @@ from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, l
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.topology import Topology
-from tests.support.routes import RouteFeed, build_routes
+from tests.support.agent.routes import RouteFeed, build_routes
 
 PORT = api.PortConfig(published_port=8080, target_port=80)
 

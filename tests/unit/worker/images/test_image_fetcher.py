@@ -37,8 +37,8 @@ from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import RuntimeFailed
-from tests.support.fake_runtime import FakeRuntime
-from tests.support.image_node import a_node_bundle
+from tests.support.agent.image_node import a_node_bundle
+from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
 
 NO_MANIFEST = b"no JSON"

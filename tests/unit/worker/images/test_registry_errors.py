@@ -12,7 +12,7 @@ from swarm.images.insecure import InsecureRegistries
 from swarm.worker.images import registry
 from swarm.worker.images.registry import pull, pull_error
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
-from tests.support.fake_runtime import FakeRuntime
+from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
 
 READING = "initializing source docker://r/x:1: reading manifest 1 in r/x: "

@@ -22,7 +22,7 @@ from swarm.worker.core.network.names import Asker, NameTable
 from swarm.worker.network import dns_messages, dns_upstreams
 from swarm.worker.network.dns_server import DnsServer, answer_locally
 from swarm.worker.network.dns_upstreams import Upstreams, read_upstreams
-from tests.support.routes import RouteFeed, build_routes
+from tests.support.agent.routes import RouteFeed, build_routes
 
 PREFIXES = {"front": "10.0.1", "back": "10.0.2", "local": "10.213.0"}
 # Tasks on these networks ask from these addresses. The network `back` is internal.

@@ -14,7 +14,7 @@ from swarm.worker.network.ingress import (
     RouterLocation,
     Via,
 )
-from tests.support.routes import RouteFeed, build_routes
+from tests.support.agent.routes import RouteFeed, build_routes
 
 WEB = Published(api.PROTOCOL_TCP, 8080)
 

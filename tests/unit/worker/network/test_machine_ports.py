@@ -6,7 +6,7 @@ import socket
 from swarm import api
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.network import ports
-from tests.support.routes import RouteFeed, build_routes
+from tests.support.agent.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S
 
 

@@ -8,7 +8,7 @@ import pytest
 from swarm.worker.runtime.port import ExecOptions, RuntimeRefused
 from swarm.worker.runtime.process.demo import DemoRuntime
 from swarm.worker.runtime.process.demo_server import render_page
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 
 
 @pytest.mark.parametrize(

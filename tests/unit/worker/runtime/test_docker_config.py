@@ -21,7 +21,7 @@ from swarm.worker.runtime.port import (
     RuntimeRefused,
 )
 from swarm.worker.runtime.task_files import MountedFile
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 
 IDENTITY = Identity("c1", "n1")
 

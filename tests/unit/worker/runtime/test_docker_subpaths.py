@@ -12,7 +12,7 @@ from swarm import api
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.subpaths import Subpaths
 from swarm.worker.runtime.port import Identity
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 
 
 @pytest.mark.parametrize("mode", [stat.S_IFDIR, stat.S_IFREG])

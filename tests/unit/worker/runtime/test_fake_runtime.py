@@ -17,8 +17,8 @@ from swarm.worker.runtime.port import (
     RuntimeFailed,
     RuntimeRefused,
 )
-from tests.support.fake_runtime import FakeRuntime
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
+from tests.support.fakes.runtime import FakeRuntime
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from swarm.model.docker.mounts import parse_volume
 from swarm.worker.runtime.mounts import check_bind_sources
 from swarm.worker.runtime.port import RuntimeRefused
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 
 
 def test_files_and_read_only_folders_with_files_are_found(tmp_path: Path) -> None:

@@ -24,8 +24,8 @@ from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.port import LogQuery, RuntimeFailed
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
+from tests.support.agent.runtimes import make_run
 from tests.support.paths import ROOT
-from tests.support.task_runs import make_run
 from tests.support.waiting import WAIT_S
 
 

@@ -11,7 +11,7 @@ from swarm.worker.core.run import task_labels
 from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.port import RuntimeRefused, TaskFile, TaskRun
 from swarm.worker.runtime.volumes import node_volume
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 
 POSTGRES: dict[str, Any] = {"Volumes": {"/var/lib/postgresql/data": {}}}
 

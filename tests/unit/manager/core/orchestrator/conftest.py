@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.routed_cluster import create_network, report_path
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.routed_cluster import create_network, report_path
+from tests.support.cores.small_cluster import SmallCluster
 
 
 @pytest.fixture(scope="session")

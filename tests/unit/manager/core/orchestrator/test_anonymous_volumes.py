@@ -15,7 +15,7 @@ from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 from swarm.model.volumes import anonymous_name
-from tests.support.data_cluster import DataCluster, db
+from tests.support.cores.data_cluster import DataCluster, db
 
 
 def with_row(spec: api.ServiceSpec, *, reports_targets: bool = True) -> DataCluster:

@@ -11,7 +11,7 @@ from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.containers import new_container_spec
 from swarm.model.stacks import STACK_LABEL
-from tests.support.small_cluster import SECOND, SmallCluster
+from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 DAY = 24 * 3600 * SECOND
 spec = SmallCluster.spec

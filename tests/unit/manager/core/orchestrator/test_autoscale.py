@@ -14,7 +14,7 @@ from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.validate import service as validate
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.docker.service import service_to_json
-from tests.support.small_cluster import SECOND, SmallCluster
+from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 LABELS = {"cpu": "0.2", "max": "8", "down-after": "60s"}
 

@@ -20,9 +20,9 @@ from swarm.model.messages import copy_with
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
 from swarm.model.transfers import gate_report_id, has_ended
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import labelled, lose
-from tests.support.volume_records import add_rows, record
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import labelled, lose
+from tests.support.cores.volume_records import add_rows, record
 from tests.unit.manager.core.orchestrator.test_transfers import (
     add_target,
     begin,

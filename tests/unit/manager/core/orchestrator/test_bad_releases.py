@@ -7,7 +7,7 @@ from swarm.cli.service.list import _format_replicas
 from swarm.manager.api.views import service_view
 from swarm.manager.core.validate import stack
 from swarm.model.updates import is_paused
-from tests.support.small_cluster import CPU
+from tests.support.cores.small_cluster import CPU
 
 COMPLETED = api.DEPENDENCY_CONDITION_COMPLETED
 

@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.validate.service import find_warnings_of_all
 from swarm.model.docker.mounts import parse_volume
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 
 
 class PathCluster(SmallCluster):

@@ -10,8 +10,8 @@ from swarm.manager.core.validate import transfers
 from swarm.manager.core.volumes.records import get_record
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import (
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import (
     ANONYMOUS,
     have,
     labelled,

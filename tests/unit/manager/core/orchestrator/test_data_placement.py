@@ -14,7 +14,7 @@ from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
-from tests.support.placement import (
+from tests.support.cores.placement import (
     ABANDON,
     ACTIVE,
     ANONYMOUS,

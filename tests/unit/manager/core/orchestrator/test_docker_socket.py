@@ -11,7 +11,7 @@ from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import REBALANCE
 from swarm.model.stacks import RUN_LABEL
-from tests.support.small_cluster import CPU, SmallCluster
+from tests.support.cores.small_cluster import CPU, SmallCluster
 
 SOCKET = "/var/run/docker.sock"
 ACTIVE, DRAIN = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_DRAIN

@@ -9,8 +9,8 @@ from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
 from swarm.model.containers import new_container_spec
 from swarm.model.settings import BACKUP, NO_BACKUP
-from tests.support.data_cluster import db
-from tests.support.small_cluster import CPU, GIB, SmallCluster
+from tests.support.cores.data_cluster import db
+from tests.support.cores.small_cluster import CPU, GIB, SmallCluster
 from tests.unit.manager.core.orchestrator.test_networks import (
     create_network,
     create_service,

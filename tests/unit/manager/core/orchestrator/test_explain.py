@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.store import Store
-from tests.support.data_cluster import db
+from tests.support.cores.data_cluster import db
 
 CPU = 1_000_000_000
 GIB = 1 << 30

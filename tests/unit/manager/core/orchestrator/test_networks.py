@@ -12,7 +12,7 @@ from swarm.manager.core.validate import networks, service, stack
 from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_services
 from swarm.model.networks import ip_of
 from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
-from tests.support.routed_cluster import (
+from tests.support.cores.routed_cluster import (
     DNSRR,
     PUBLISHED,
     Agent,

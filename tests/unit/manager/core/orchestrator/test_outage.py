@@ -12,7 +12,7 @@ from swarm.manager.core.validate import node
 from swarm.model.containers import new_container_spec
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 
 
 def pinned(image: str = "one", replicas: int = 1) -> api.ServiceSpec:

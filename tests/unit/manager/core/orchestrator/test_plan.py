@@ -13,7 +13,7 @@ from swarm.manager.core.validate import node as validate_node
 from swarm.manager.core.validate import service as validate
 from swarm.model.defaults import with_defaults
 from swarm.model.tasks import is_desired_running
-from tests.support.data_cluster import db
+from tests.support.cores.data_cluster import db
 
 CPU = 1_000_000_000
 

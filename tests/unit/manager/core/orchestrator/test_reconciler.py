@@ -122,7 +122,7 @@ def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
 
 
 STORY = """
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 cluster = SmallCluster()
 for name in "abcd":
     cluster.add_node(name)

@@ -7,7 +7,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store.objects import wrap
-from tests.support.extreme_messages import Transactions
+from tests.support.hostile.extreme_messages import Transactions
 
 REMOVED = (api.TABLE_SERVICE, api.TABLE_NODE, api.TABLE_SECRET, api.TABLE_CONFIG, api.TABLE_IMAGE)
 

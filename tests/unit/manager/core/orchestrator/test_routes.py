@@ -9,7 +9,7 @@ from swarm.manager.core.dispatcher.route_feeds import QUEUES_FULL_MAX_S
 from swarm.manager.core.validate import stack
 from swarm.model.messages import copy_with
 from swarm.model.networks import OVERLAP_OPTION
-from tests.support.routed_cluster import (
+from tests.support.cores.routed_cluster import (
     DNSRR,
     PUBLISHED,
     Agent,

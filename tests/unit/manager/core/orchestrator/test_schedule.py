@@ -17,7 +17,7 @@ from swarm.model.health import Criteria
 from swarm.model.restart import has_run
 from swarm.model.schedules import describe_schedule, describe_schedule_problem
 from swarm.model.tasks import is_terminal
-from tests.support.small_cluster import SECOND, SmallCluster
+from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 COMPLETE, FAILED = api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED
 

@@ -7,7 +7,7 @@ from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.model import settings
 from swarm.model.messages import copy_with
 from swarm.model.stacks import anonymous_volume_labels
-from tests.support.data_cluster import db
+from tests.support.cores.data_cluster import db
 from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
 from tests.unit.manager.core.orchestrator.test_transfer_turns import with_services
 from tests.unit.manager.core.orchestrator.test_transfers import add_target, begin, skip_hours

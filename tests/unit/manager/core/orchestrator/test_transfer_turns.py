@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.transfers.turns import waits_for
 from swarm.model.transfers import gate_report_id, has_ended
-from tests.support.data_cluster import db
+from tests.support.cores.data_cluster import db
 from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
 from tests.unit.manager.core.orchestrator.test_transfers import (
     add_target,

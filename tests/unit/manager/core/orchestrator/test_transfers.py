@@ -17,7 +17,7 @@ from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SHARED_VOLUMES
 from swarm.model.transfers import is_running
-from tests.support.placement import (
+from tests.support.cores.placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,
@@ -36,8 +36,8 @@ from tests.support.placement import (
     stop_and_start,
     with_volume,
 )
-from tests.support.small_cluster import SmallCluster
-from tests.support.volume_records import add_rows, record
+from tests.support.cores.small_cluster import SmallCluster
+from tests.support.cores.volume_records import add_rows, record
 
 PASSWORD = "the user's password"
 HOUR_S = 3600

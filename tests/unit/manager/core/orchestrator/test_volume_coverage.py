@@ -24,8 +24,8 @@ from swarm.model.settings import (
 )
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_HOUR
-from tests.support.data_cluster import db
-from tests.support.placement import (
+from tests.support.cores.data_cluster import db
+from tests.support.cores.placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,

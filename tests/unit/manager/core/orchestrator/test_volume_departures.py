@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.volumes.departures import find_switched_path
-from tests.support.data_cluster import DataCluster, db
+from tests.support.cores.data_cluster import DataCluster, db
 
 
 @pytest.fixture

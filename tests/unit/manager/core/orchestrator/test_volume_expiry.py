@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.transfers.expiry import discard_steps
 from swarm.manager.core.volumes.records import get_record
 from swarm.model.messages import copy_with
-from tests.support.placement import (
+from tests.support.cores.placement import (
     ANONYMOUS,
     CHOOSE,
     choose,
@@ -16,7 +16,7 @@ from tests.support.placement import (
     start,
     with_volume,
 )
-from tests.support.volume_records import add_rows, record
+from tests.support.cores.volume_records import add_rows, record
 from tests.unit.manager.core.orchestrator.test_transfers import answer, begin, skip_hours
 
 WEEK_HOURS = 7 * 24

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from tests.support.placement import (
+from tests.support.cores.placement import (
     DRAIN,
     crash,
     mounting,

@@ -15,7 +15,7 @@ from swarm.manager.core.volumes.coverage import is_current
 from swarm.model.limits import VOLUME_DISPUTES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import RUN_LABEL
-from tests.support.placement import (
+from tests.support.cores.placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,

@@ -13,8 +13,8 @@ from swarm.model.messages import copy_with
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.volumes import anonymous_name
-from tests.support.data_cluster import db
-from tests.support.placement import (
+from tests.support.cores.data_cluster import db
+from tests.support.cores.placement import (
     ABANDON,
     ANONYMOUS,
     CHOOSE,
@@ -30,7 +30,7 @@ from tests.support.placement import (
     stop_and_start,
     with_volume,
 )
-from tests.support.volume_records import change_record
+from tests.support.cores.volume_records import change_record
 
 FOLDER = "/srv/db"
 

@@ -21,7 +21,13 @@ from swarm.manager.core.validate import objects, transfers, users, volume_choice
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
-from tests.support.stacks_with_users import MARKER, StacksWithUsers, named, spec_of, stack_request
+from tests.support.cores.stacks_with_users import (
+    MARKER,
+    StacksWithUsers,
+    named,
+    spec_of,
+    stack_request,
+)
 from tests.support.users import ROOT
 
 METHODS = DESCRIPTOR.services_by_name["Control"].methods_by_name

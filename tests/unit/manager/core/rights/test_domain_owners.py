@@ -8,9 +8,9 @@ from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refuse
 from swarm.manager.core.validate import networks, objects, service
 from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
+from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.https import attacks
 from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SERVICES, SHOP, site_labels
-from tests.support.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT
 
 API = f"{BANK} && PathPrefix(`/api`)"

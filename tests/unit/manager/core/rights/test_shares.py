@@ -15,7 +15,7 @@ from swarm.manager.core.validate import objects, secrets_configs, service
 from swarm.model.limits import CERTIFICATES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
-from tests.support.stacks_with_users import StacksWithUsers, named, spec_of
+from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT
 
 NOWHERE = "task {placement {constraints: 'node.hostname==nowhere'}}"

@@ -20,7 +20,7 @@ from swarm.manager.core.validate import (
 from swarm.model.limits import IMAGE_NAMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
-from tests.support.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
+from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
 from tests.support.users import ROOT
 
 

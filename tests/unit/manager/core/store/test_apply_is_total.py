@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.kinds import TABLES
 from swarm.manager.core.store.objects import wrap
-from tests.support.extreme_messages import ExtremeMessages, Transactions
+from tests.support.hostile.extreme_messages import ExtremeMessages, Transactions
 
 SEEDS = 10
 TRANSACTIONS = 40

@@ -9,9 +9,9 @@ from swarm.model.limits import BACKUP_TARGETS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
 from swarm.model.transfers import STATE_REPOSITORY
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import labelled
-from tests.support.volume_records import add_rows, record, with_rows
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import labelled
+from tests.support.cores.volume_records import add_rows, record, with_rows
 
 
 def add(cluster, name: str = "second", **fields) -> None:

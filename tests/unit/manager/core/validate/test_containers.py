@@ -7,8 +7,8 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
 from swarm.manager.core.validate import containers
 from swarm.model.containers import is_stopped, new_container_spec
-from tests.support.routed_cluster import create_network, report_path
-from tests.support.small_cluster import CPU, SECOND, SmallCluster
+from tests.support.cores.routed_cluster import create_network, report_path
+from tests.support.cores.small_cluster import CPU, SECOND, SmallCluster
 
 ALWAYS, NEVER = api.RESTART_CONDITION_ANY, api.RESTART_CONDITION_NONE
 

@@ -6,8 +6,8 @@ from swarm import api
 from swarm.manager.core.validate import service
 from swarm.model.project_files import sent_file_name
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import have, labelled
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import have, labelled
 from tests.unit.manager.core.orchestrator.test_transfers import add_target
 from tests.unit.manager.core.validate.test_visible_data import running
 from tests.unit.manager.core.validate.test_volume_writers import as_job

@@ -4,8 +4,8 @@ from swarm import api
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.service import find_warnings_of_all
 from swarm.model.stacks import STACK_LABEL
-from tests.support.data_cluster import DataCluster, db
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.small_cluster import SmallCluster
 
 
 def test_services_with_host_gateway_share_one_warning() -> None:

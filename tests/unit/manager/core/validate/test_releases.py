@@ -25,8 +25,8 @@ from swarm.model.login import Login
 from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.tasks import is_terminal
-from tests.support.routed_cluster import report_path
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.routed_cluster import report_path
+from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT
 
 SUCCEEDED, FAILED = api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_FAILED

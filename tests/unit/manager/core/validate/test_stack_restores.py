@@ -12,9 +12,9 @@ from swarm.manager.core.validate.stack_backups import Origin, find_origins
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import labelled, lose
-from tests.support.volume_records import record, with_rows
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import labelled, lose
+from tests.support.cores.volume_records import record, with_rows
 from tests.unit.manager.core.orchestrator.test_transfers import add_target
 from tests.unit.manager.core.validate.test_transfer_requests import RESTORE, deploy, status
 

@@ -9,9 +9,9 @@ from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks import RUN_LABEL
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import have, labelled
-from tests.support.volume_records import record, with_rows
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import have, labelled
+from tests.support.cores.volume_records import record, with_rows
 from tests.unit.manager.core.orchestrator.test_transfers import add_target
 
 BACKUP_KIND, RESTORE = api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_RESTORE

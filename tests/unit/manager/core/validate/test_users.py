@@ -7,7 +7,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import objects, users
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_HOUR
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 
 ADMIN, DEPLOYER, VIEWER = api.USER_ROLE_ADMIN, api.USER_ROLE_DEPLOYER, api.USER_ROLE_VIEWER
 EXTRAS = (

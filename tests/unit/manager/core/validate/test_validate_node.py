@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import node, objects
-from tests.support.data_cluster import DataCluster, db
+from tests.support.cores.data_cluster import DataCluster, db
 
 
 def commit(store: Store, *transactions: api.Transaction) -> list[int]:

@@ -13,10 +13,10 @@ from swarm.manager.core.validate.visible_data import judge_rename
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import CANARY, MULTI_WRITER, SHARED_VOLUMES
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import have, labelled
-from tests.support.small_cluster import SECOND
-from tests.support.volume_records import add_rows, change_record, record
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import have, labelled
+from tests.support.cores.small_cluster import SECOND
+from tests.support.cores.volume_records import add_rows, change_record, record
 
 
 def running(*mounts: str, replicas: int | None = 1) -> DataCluster:

@@ -7,9 +7,9 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import node, volume_choices
 from swarm.manager.core.validate.copy_sources import find_source
 from swarm.model.limits import COPY_SOURCE_LENGTH_MAX
-from tests.support.data_cluster import DataCluster
-from tests.support.placement import ABANDON, CHOOSE, have
-from tests.support.volume_records import add_rows, record, with_rows
+from tests.support.cores.data_cluster import DataCluster
+from tests.support.cores.placement import ABANDON, CHOOSE, have
+from tests.support.cores.volume_records import add_rows, record, with_rows
 
 UNDO = api.VOLUME_ACTION_UNDO
 FIRST, SECOND = "abcdef1".ljust(64, "0"), "abcdef2".ljust(64, "0")

@@ -7,9 +7,9 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import volumes
 from swarm.manager.core.validate.copy_sources import find_source
 from swarm.manager.core.volumes.records import get_record
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import have, lose
-from tests.support.volume_records import change_record, record, with_rows
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import have, lose
+from tests.support.cores.volume_records import change_record, record, with_rows
 from tests.unit.manager.core.orchestrator.test_transfers import add_target, begin, work
 from tests.unit.manager.core.validate.test_visible_data import running
 

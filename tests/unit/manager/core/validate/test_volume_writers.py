@@ -9,8 +9,8 @@ from swarm.manager.core.validate.service import find_warnings
 from swarm.model.autoscaling import most_replicas
 from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.stacks import RUN_LABEL
-from tests.support.data_cluster import DataCluster, db
-from tests.support.placement import labelled
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.placement import labelled
 from tests.unit.manager.core.validate.test_visible_data import running
 
 

@@ -21,7 +21,7 @@ from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.port import Identity
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 from tests.support.waiting import WAIT_S
 
 IMAGE: Mapping[str, Any] = {"Cmd": ["/run"]}

@@ -22,7 +22,7 @@ from swarm.worker.runtime.oci.container import (
 )
 from swarm.worker.runtime.oci.user import ContainerUser, resolve_user
 from swarm.worker.runtime.port import RuntimeRefused, TaskRun
-from tests.support.task_runs import make_run
+from tests.support.agent.runtimes import make_run
 
 ROOT = ContainerUser(0, 0, (), "/root")
 NOBODY = ContainerUser(65534, 65534, (5,), "/")

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 from swarm.simulation.runner import Setup
-from tests.support.planted_bugs import BUGS
+from tests.support.simulation.planted_bugs import BUGS
 
 # Each block of ten seeds switches on every fault and workload.
 SMOKE_SEEDS = range(10)

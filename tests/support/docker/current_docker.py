@@ -2,7 +2,7 @@
 
 If the installed Docker is older, the packages of Debian's unstable release are unpacked into a
 cache. This needs root and installs nothing. The gate downloads nothing, so its tests can't use it.
-`python -m tests.support.current_docker` prints the folder of the programs.
+`python -m tests.support.docker.current_docker` prints the folder of the programs.
 """
 
 from __future__ import annotations

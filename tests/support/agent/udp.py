@@ -12,8 +12,8 @@ from swarm import api
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.runtime.port import Endpoint, Port
-from tests.support.inline_proxy import InlineProxy
-from tests.support.routes import RouteFeed, build_routes
+from tests.support.agent.inline_proxy import InlineProxy
+from tests.support.agent.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S
 
 ANY, LOOPBACK = "0.0.0.0", "127.0.0.1"

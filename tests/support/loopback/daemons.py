@@ -23,9 +23,9 @@ from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.local.tasks import identity_of, remove_all
 from swarm.worker.runtime.monitored.power_failure import kill_node
-from tests.support.gate import count_daemons
-from tests.support.leftovers import check_log, read_log, task_pids
+from tests.support.linux.leftovers import check_log, read_log, task_pids
 from tests.support.needs import BY_RUNTIME, require
+from tests.support.plugin import count_daemons
 from tests.support.waiting import until
 
 # This limit only catches hangs. A busy machine is slow to start or stop several daemons at once.

@@ -26,9 +26,9 @@ from swarm.local.tasks import identity_of
 from swarm.worker.builds.sandbox import list_sandboxes
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.oci import cgroup
-from tests.support.gate import count_daemons
 from tests.support.needs import OCI, require
 from tests.support.paths import EXAMPLES, ROOT
+from tests.support.plugin import count_daemons
 
 _NEEDED = shlex.join(sorted({str(ROOT), sys.prefix, sys.base_prefix}))
 _TEMPORARY = shlex.join(sorted({"/tmp", "/var/tmp", os.path.realpath(tempfile.gettempdir())}))

@@ -10,7 +10,7 @@ from swarm.manager.core.validate.data_warnings import warn_of_data
 from swarm.model.messages import copy_with
 from swarm.worker.core.run import NodeFacts, task_run
 from swarm.worker.runtime.mounts import container_mounts, volume_targets
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT
 
 

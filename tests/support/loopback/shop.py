@@ -11,8 +11,8 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.support.cluster import Cluster
-from tests.support.debian_images import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.loopback.cluster import Cluster
 from tests.support.paths import EXAMPLES
 
 PORT = 8091

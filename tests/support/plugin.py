@@ -9,7 +9,8 @@ from collections.abc import Generator
 
 import pytest
 
-from tests.support import engine, needs
+from tests.support import needs
+from tests.support.docker import engine
 
 # Only tests with real processes get a second try. Nothing else depends on the machine's load.
 RETRIED = ("tests/smoke/test_cluster.py", "tests/integration/", "tests/e2e/")

@@ -11,7 +11,7 @@ from swarm.manager.core import requests, rights
 from swarm.manager.core.store import StoreObject
 from swarm.manager.core.validate import images, networks, objects, stack, users
 from swarm.model.messages import copy_with
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT
 
 MARKER = "hunter2"

@@ -22,9 +22,7 @@ from swarm.client import Client
 from swarm.local import record
 from swarm.local.cluster import node_states
 from swarm.local.tasks import identity_of
-from tests.support.daemons import SLOW_HEARTBEAT_NS
-from tests.support.gate import count_daemons
-from tests.support.leftovers import (
+from tests.support.linux.leftovers import (
     check_log,
     mounts_of,
     network_files_of,
@@ -33,7 +31,9 @@ from tests.support.leftovers import (
     remove_objects,
     task_pids,
 )
+from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS
 from tests.support.needs import BY_RUNTIME, require
+from tests.support.plugin import count_daemons
 from tests.support.waiting import until
 
 UP_TIMEOUT_S = 120.0

@@ -30,7 +30,7 @@ from swarm.worker.api.image_peers import ImagePeer
 from swarm.worker.api.server import AgentServer
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.store import ImageStore
-from tests.support.fake_runtime import FakeRuntime
+from tests.support.fakes.runtime import FakeRuntime
 
 
 def a_node_bundle(root: KeyPair, role: Role = Role.WORKER) -> tuple[str, NodeBundle]:

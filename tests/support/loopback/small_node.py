@@ -13,8 +13,8 @@ import pytest
 
 from swarm import api
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.daemons import PROCESS_TIMEOUT_S, SLOW_HEARTBEAT_NS, Daemon, Daemons
-from tests.support.disks import mount_tmpfs
+from tests.support.linux.disks import mount_tmpfs
+from tests.support.loopback.daemons import PROCESS_TIMEOUT_S, SLOW_HEARTBEAT_NS, Daemon, Daemons
 from tests.support.needs import require
 from tests.support.waiting import until
 

@@ -9,11 +9,11 @@ import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.cluster import Cluster
-from tests.support.gate import count_daemons
-from tests.support.leftovers import processes_of
+from tests.support.linux.leftovers import processes_of
+from tests.support.loopback.cluster import Cluster
 from tests.support.pages import DOCS, blocks_of
 from tests.support.paths import ROOT
+from tests.support.plugin import count_daemons
 from tests.support.waiting import until
 
 _TIMEOUT_S = 240.0  # This limit only catches hangs.

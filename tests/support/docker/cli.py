@@ -8,7 +8,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from tests.support import current_docker
+from tests.support.docker import current_docker
 from tests.support.needs import require
 
 

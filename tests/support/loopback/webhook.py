@@ -10,7 +10,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
 
 # This part of the webhook's URL must appear nowhere.
 SECRET = "s3cret-path"

@@ -10,7 +10,7 @@ import subprocess
 from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.cluster import Cluster
+from tests.support.loopback.cluster import Cluster
 from tests.support.needs import require
 from tests.support.networks.lab import STATE, Node
 from tests.support.waiting import until

@@ -8,8 +8,8 @@ from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store, is_down
 from swarm.manager.core.validate import releases, stack
 from swarm.model.messages import copy_with
-from tests.support.made_up_cluster import MadeUpCluster
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
+from tests.support.dashboard.made_up_cluster import MadeUpCluster
 
 BLOG = """
 services:

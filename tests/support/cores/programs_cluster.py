@@ -8,7 +8,7 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.validate import stack
 from swarm.model.modes import is_per_node
-from tests.support.small_cluster import SECOND, SmallCluster
+from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 NEVER = {"condition": api.RESTART_CONDITION_NONE}
 

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import images, stack
-from tests.support.small_cluster import SmallCluster
+from tests.support.cores.small_cluster import SmallCluster
 
 
 class Builder:

@@ -17,7 +17,7 @@ import time
 from collections.abc import Generator
 from pathlib import Path
 
-from tests.support import current_docker
+from tests.support.docker import current_docker
 from tests.support.needs import DOCKER, require
 
 START_TIMEOUT_S = 30.0

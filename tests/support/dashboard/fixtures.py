@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
-from tests.support.browser import open_page, run_chromium
-from tests.support.dashboards import run_dashboard
-from tests.support.namespaces import enter_network, run_in_empty_network
+from tests.support.dashboard.browser import open_page, run_chromium
+from tests.support.dashboard.server import run_dashboard
+from tests.support.linux.namespaces import enter_network, run_in_empty_network
 from tests.support.needs import require
 
 

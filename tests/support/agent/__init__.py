@@ -1,0 +1,1 @@
+"""Real parts of one agent, without a cluster around them."""

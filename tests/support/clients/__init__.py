@@ -1,0 +1,1 @@
+"""Run other projects' clients and their tests against a node."""

@@ -1,0 +1,1 @@
+"""Docker's own engine, client and registry."""

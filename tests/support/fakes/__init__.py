@@ -1,0 +1,1 @@
+"""Stand-ins for the parts that a unit test doesn't run."""

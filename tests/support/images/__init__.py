@@ -1,0 +1,1 @@
+"""Images for tests that can't download any, and a registry that serves them."""

@@ -1,0 +1,1 @@
+"""Real managers and nodes on this machine's loopback addresses."""
