@@ -16,6 +16,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+# A failed assertion in a helper shows its values too.
+pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
     "tests.support.plugin",
     "tests.support.fixtures",

@@ -19,40 +19,10 @@ from swarm.model.docker.access import Access
 from swarm.version import VERSION
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime
-from tests.support.docker.cli import DockerCli
-from tests.support.loopback.cluster import Clusters
+from tests.support.docker.cli import DockerCli, call, swarm_header
 from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
 from tests.support.needs import OCI, needs
 from tests.support.waiting import until
-
-SOCKET_MOUNT = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
-READ_MOUNT = "--mount=type=bind,src=/var/run/swarm/docker-read.sock,dst=/var/run/docker.sock"
-# The demo image has no client for unix sockets, so containers borrow this machine's curl.
-CURL_MOUNTS = [
-    f"--mount=type=bind,src={folder},dst={folder},readonly"
-    for folder in ("/usr", "/lib", "/lib64")
-    if Path(folder).exists()
-]
-GET = (
-    "host=${DOCKER_HOST:-unix:///var/run/docker.sock}; "
-    '/usr/bin/curl -sS --unix-socket "${host#unix://}" http://docker/'
-)
-
-
-def call(docker: DockerCli, method: str, path: str, body: str = "") -> tuple[int, str]:
-    """Return the status and the error message of a request that fails."""
-    with docker.get(path, method, body) as response:
-        return response.status, json.loads(response.read())["message"]
-
-
-def swarm_header(docker: DockerCli) -> str:
-    """Return the header Swarm of /_ping, which is missing if swarmd takes over a second."""
-
-    def ping() -> str:
-        with docker.get("/_ping") as response:
-            return response.headers.get("Swarm", "")
-
-    return until(ping, saying="a ping with the header Swarm")
 
 
 def test_docker_creates_joins_and_leaves_a_cluster(daemons: Daemons) -> None:
@@ -238,33 +208,3 @@ async def test_socket_is_not_taken_for_a_docker_engine(daemons: Daemons, tmp_pat
     host = str(daemons.new().start().docker_socket)
     with pytest.raises(RuntimeFailed, match="belongs to a swarmd"):
         await choose_runtime("docker", RuntimeConfig(tmp_path, Identity("c", "n"), host))
-
-
-@needs("curl")
-def test_socket_of_a_task_survives_a_restart_of_swarmd(
-    clusters: Clusters, runtime_name: str
-) -> None:
-    cluster = clusters.up(1, 0, runtime_name)
-    curl, nobody = ([], []) if runtime_name == "process" else (CURL_MOUNTS, ["--user=65534"])
-    cluster.do("service", "create", "--name=tool", SOCKET_MOUNT, *curl, "swarm/demo")
-    cluster.do("service", "create", "--name=monitor", READ_MOUNT, *curl, *nobody, "swarm/demo")
-    [tool], [monitor] = cluster.running("tool"), cluster.running("monitor")
-
-    def get(task: str, path: str) -> str:
-        done = cluster.run("exec", task, "sh", "-c", GET + path)
-        print(done.returncode, done.stderr)
-        return done.stdout
-
-    def sees_manager() -> bool:
-        return all('"Hostname": "manager-1"' in get(task, "nodes") for task in (tool, monitor))
-
-    assert sees_manager()
-    assert "JoinTokens" in get(tool, "swarm")
-    assert "This limited socket doesn't allow" in get(monitor, "swarm")
-    cluster.do("local", "kill", "--daemon-only", "manager-1")
-    cluster.do("local", "start", "manager-1")
-    until(sees_manager, 120, "an answer through the same mount")
-
-    [host] = [line for line in cluster.do("local", "env").splitlines() if "DOCKER_HOST" in line]
-    docker = DockerCli(Path(host.removeprefix("export DOCKER_HOST=unix://")))
-    assert docker.lines("service", "ls", "--format={{.Name}}") == ["monitor", "tool"]

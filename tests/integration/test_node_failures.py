@@ -3,43 +3,14 @@
 Acknowledged writes must survive, and tasks must keep running.
 """
 
-from collections.abc import Iterator
 from pathlib import Path
 
-import grpc
-import pytest
-
-from swarm import api
-from tests.support.linux.disks import mount_tmpfs
-from tests.support.loopback.daemons import Daemon, Daemons, leader_of, settled
+from tests.support.loopback.daemon_calls import processes, refused, service_names
+from tests.support.loopback.daemons import Daemons, leader_of, settled
+from tests.support.loopback.small_node import fill, small_disk
 from tests.support.waiting import until
 
-
-def error_of(call, *args: object, **fields: object) -> grpc.RpcError:
-    with pytest.raises(grpc.RpcError) as caught:
-        call(*args, **fields)
-    said = caught.value.details()  # type: ignore[attr-defined]
-    assert said
-    assert "\n" not in said
-    return caught.value
-
-
-def service_names(node: Daemon) -> set[str]:
-    answer = node.control.ListServices(api.ListServicesRequest(), timeout=20)
-    return {view.spec.annotations.name for view in answer.services}
-
-
-def processes(nodes: list[Daemon]) -> dict[str, list[int]]:
-    """Return each task's PIDs across all nodes, so that a duplicated task has two.
-
-    The probe container that an agent runs at startup is excluded.
-    """
-    found: dict[str, list[int]] = {}
-    for node in nodes:
-        for task_id, pid in node.task_pids().items():
-            if not task_id.startswith("probe"):
-                found.setdefault(task_id, []).append(pid)
-    return found
+__all__ = ["small_disk"]
 
 
 def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
@@ -68,15 +39,6 @@ def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
     assert processes(nodes) == before
 
 
-@pytest.fixture
-def small_disk(daemons: Daemons) -> Iterator[Path]:
-    """Mount a file system that is barely large enough for a manager's Raft log."""
-    with mount_tmpfs(daemons.folder / "small", "160m") as folder:
-        yield folder
-        for one in daemons.all:
-            one.stop_hard()
-
-
 def test_a_full_disk_loses_nothing(daemons: Daemons, small_disk: Path) -> None:
     first = daemons.new(folder=small_disk).start()
     answer = first.init()
@@ -87,8 +49,7 @@ def test_a_full_disk_loses_nothing(daemons: Daemons, small_disk: Path) -> None:
     # full disk fails with a one-line error.
     first.create_service("reserved", 0)
     second = daemons.new(folder=small_disk).start()
-    said = error_of(second.join, answer.worker_token, answer.join_address)
-    assert "space" in said.details()  # type: ignore[attr-defined]
+    assert "space" in refused(second.join, answer.worker_token, answer.join_address)
     assert not second.info().node_id
     # A manager that starts on a full disk serves reads, and writes wait for free space.
     first.kill()
@@ -103,17 +64,3 @@ def test_a_full_disk_loses_nothing(daemons: Daemons, small_disk: Path) -> None:
     first.create_service("after", 1)
     until(lambda: len(first.running()) == 1)
     assert service_names(first) == {"before", "reserved", "after"}
-
-
-def fill(path: Path) -> None:
-    with path.open("wb", buffering=0) as handle:
-        try:
-            while True:
-                handle.write(b"\0" * (1 << 20))
-        except OSError:
-            pass
-        try:
-            while True:
-                handle.write(b"\0" * 256)
-        except OSError:
-            pass

@@ -3,24 +3,10 @@
 import subprocess
 import sys
 
-import grpc
-import pytest
-
 from swarm import api
+from tests.support.loopback.daemon_calls import one_line, refused
 from tests.support.loopback.daemons import Daemons, settled
 from tests.support.waiting import until
-
-
-def refused(call, *args: object, **fields: object) -> str:
-    """Make a call that must fail, and return its one-line error message."""
-    with pytest.raises(grpc.RpcError) as caught:
-        call(*args, **fields)
-    said = caught.value.details()  # type: ignore[attr-defined]
-    assert said
-    assert "\n" not in said
-    assert "Traceback" not in said
-    assert "nternal error" not in said
-    return said
 
 
 def test_failed_join_reports_the_reason(daemons: Daemons) -> None:
@@ -87,13 +73,6 @@ def test_manager_can_leave_only_with_force(daemons: Daemons) -> None:
     again = manager.init()
     assert again.node_id == manager.info().node_id
     assert list(manager.nodes()) == ["n1"]
-
-
-def one_line(said: str) -> str:
-    # Without root, swarmd first logs that it can't raise its CPU priority.
-    (line,) = (line for line in said.strip().splitlines() if "CPU priority" not in line)
-    assert line.startswith("swarmd: ")
-    return line
 
 
 def test_invalid_settings_are_rejected(daemons: Daemons) -> None:

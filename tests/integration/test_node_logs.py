@@ -4,17 +4,18 @@ import secrets
 from collections.abc import Iterator
 
 from swarm import api
+from tests.support.loopback.daemon_calls import create_from_spec, script_spec
 from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.waiting import until
 
 
 def test_logs_skip_rejected_tasks_without_a_warning(daemons: Daemons) -> None:
     (node,) = daemons.cluster(1)
-    spec = service("refused", "true")
+    spec = script_spec("refused", "true")
     spec.task.container.hostname = "processes-have-none"
     spec.task.restart.max_attempts = 1
     spec.task.restart.delay_ns = 1
-    create(node, spec)
+    create_from_spec(node, spec)
     until(lambda: [task.status.state for task in node.tasks()] == [api.TASK_STATE_REJECTED] * 2)
     options = api.LogOptions(tail=-1, stdout=True, stderr=True)
     request = api.ServiceLogsRequest(references=["refused"], options=options)
@@ -23,12 +24,14 @@ def test_logs_skip_rejected_tasks_without_a_warning(daemons: Daemons) -> None:
 
 def test_log_follow_ends_when_no_more_output_can_come(daemons: Daemons) -> None:
     (node,) = daemons.cluster(1)
-    once, job, web = (service(name, "echo one; sleep 0.3; echo two") for name in ("a", "b", "c"))
+    once, job, web = (
+        script_spec(name, "echo one; sleep 0.3; echo two") for name in ("a", "b", "c")
+    )
     once.task.restart.condition = api.RESTART_CONDITION_NONE
     job.replicated_job.total_completions = job.replicated_job.max_concurrent = 1
     web.task.restart.delay_ns = 1
     for spec in (once, job, web):
-        create(node, spec)
+        create_from_spec(node, spec)
     assert list(follow(node, "a")) == list(follow(node, "b")) == [b"one", b"two"]
     (task_id,) = [task.id for task in node.tasks() if task.service_name == "a"]
     assert list(follow(node, task_id)) == [b"one", b"two"]
@@ -37,20 +40,6 @@ def test_log_follow_ends_when_no_more_output_can_come(daemons: Daemons) -> None:
     request = api.RemoveServiceRequest(request_id=secrets.token_hex(8), reference="c")
     node.control.RemoveService(request, timeout=20)
     assert set(lines) <= {b"one", b"two"}
-
-
-def service(name: str, script: str) -> api.ServiceSpec:
-    spec = api.ServiceSpec()
-    spec.annotations.name = name
-    spec.task.container.image = "sh"
-    spec.task.container.command.extend(["sh", "-c", script])
-    spec.replicated.replicas = 1
-    return spec
-
-
-def create(node: Daemon, spec: api.ServiceSpec) -> None:
-    request = api.CreateServiceRequest(request_id=secrets.token_hex(8), spec=spec)
-    node.control.CreateService(request, timeout=20)
 
 
 def follow(node: Daemon, *references: str) -> Iterator[bytes]:

@@ -3,31 +3,16 @@
 import secrets
 from datetime import UTC, datetime, timedelta
 
-import grpc
 import pytest
 
 from swarm import api
 from swarm.security.certificates import validity_of
+from tests.support.loopback.daemon_calls import is_worker, refused
 from tests.support.loopback.daemons import (
-    Daemon,
     Daemons,
     settled,
 )
 from tests.support.waiting import until
-
-
-def refused(call, *args: object, **fields: object) -> str:
-    with pytest.raises(grpc.RpcError) as caught:
-        call(*args, **fields)
-    said = caught.value.details()  # type: ignore[attr-defined]
-    assert said
-    assert "\n" not in said
-    return said
-
-
-def is_worker(node: Daemon) -> bool:
-    info = node.info()
-    return info.role == api.NODE_ROLE_WORKER and not info.raft_id and not info.error
 
 
 def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:

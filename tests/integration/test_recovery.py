@@ -16,32 +16,12 @@ from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from tests.support.loopback.cluster import Cluster
+from tests.support.loopback.daemon_calls import swarmctl
 from tests.support.loopback.daemons import Daemon, Daemons, follower_of, leader_of
 from tests.support.waiting import WAIT_S, until
 
 _CERTIFICATE_FILES = ("node.key", "node.crt", "root.crt")
 PASSPHRASE = "correct horse battery"
-
-
-def swarmctl(node: Daemon, *words: str, fails: bool = False) -> str:
-    """Run swarmctl and return its output, or its error line if it is expected to fail."""
-    done = subprocess.run(
-        [sys.executable, "-m", "swarm.cli", "-H", f"unix://{node.socket}", *words],
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=90,
-        check=False,
-    )
-    said = done.stderr.strip()
-    assert "Traceback" not in said
-    if fails:
-        assert done.returncode != 0, done.stdout
-        assert said
-        assert "\n" not in said, said
-        return said
-    assert done.returncode == 0, said
-    return done.stdout
 
 
 def passphrase_file(folder: Path, text: str = PASSPHRASE) -> str:

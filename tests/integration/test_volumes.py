@@ -5,17 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.support.loopback.cluster import Cluster, on_oci
+from tests.support.loopback.volumes import create, volumes
 from tests.support.waiting import until
-
-
-def create(cluster: Cluster, name: str, *words: str) -> None:
-    """Create a service that writes to its volume and exits immediately on SIGTERM."""
-    command = ("sh", "-c", "trap exit TERM; echo kept > /v/file; sleep 1000 & wait")
-    cluster.do("service", "create", "--name", name, *words, "swarm/demo", *command)
-
-
-def volumes(cluster: Cluster, *words: str) -> set[tuple[str, str]]:
-    return {(row["Name"], row["Node"]) for row in cluster.rows("volume", "ls", *words)}
 
 
 @on_oci

@@ -15,7 +15,7 @@ from swarm.simulation.scenario import Scenario
 from swarm.simulation.workloads.stack_backups import StackOwner
 from swarm.simulation.world.loop import spawn
 from swarm.simulation.world.machine import Machine
-from tests.simulation.test_moments import begun, seconds_until
+from tests.support.simulation.scripts import seconds_until, start_cluster
 
 STAGES = ("FIRST_PASS", "PAUSE", "RESUME", "UPLOAD")
 PHASES = ("COPYING", "STOPPING", "INSTALLING")
@@ -49,7 +49,7 @@ FAULTS = pytest.mark.parametrize("fault", [restart_agent, cut_power, cut_off, re
 
 class Blog:
     def __init__(self) -> None:
-        self.cluster = begun(Scenario(0, managers=3, workers=0, fault_period_s=0))
+        self.cluster = start_cluster(Scenario(0, managers=3, workers=0, fault_period_s=0))
         self.owner = StackOwner(self.cluster)
         self.start(self.owner.set_up("manual"))
         self.wait_for_rest()

@@ -2,32 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from swarm import api
 from swarm.simulation.invariants import CheckedCluster
 from swarm.simulation.scenario import Scenario
-from swarm.simulation.trace import Trace
-
-LOOK_S = 0.01
-
-
-def begun(scenario: Scenario) -> CheckedCluster:
-    cluster = CheckedCluster(scenario, Trace())
-    cluster.start_machines()
-    return cluster
-
-
-def seconds_until(
-    cluster: CheckedCluster, condition: Callable[[], bool], at_most_s: float
-) -> float:
-    began = cluster.loop.now
-    while not condition():
-        assert cluster.loop.now - began < at_most_s, "it takes too long"
-        cluster.loop.run_until(cluster.loop.now + LOOK_S)
-    return cluster.loop.now - began
+from tests.support.simulation.scripts import seconds_until, start_cluster
 
 
 def states(cluster: CheckedCluster) -> dict[str, int]:
@@ -38,7 +18,7 @@ def states(cluster: CheckedCluster) -> dict[str, int]:
 @pytest.mark.parametrize("seed", range(40))
 def test_lost_worker_is_marked_down_within_five_seconds(seed: int) -> None:
     # Delay every tick slightly, as on a busy machine.
-    cluster = begun(Scenario(seed, workers=3, tick_late_s=0.005 * (seed % 5)))
+    cluster = start_cluster(Scenario(seed, workers=3, tick_late_s=0.005 * (seed % 5)))
 
     def all_ready() -> bool:
         found = states(cluster)
@@ -59,7 +39,7 @@ def test_lost_worker_is_marked_down_within_five_seconds(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_only_manager_leads_immediately_after_each_restart(seed: int) -> None:
-    cluster = begun(Scenario(seed, managers=1))
+    cluster = start_cluster(Scenario(seed, managers=1))
     machine = next(iter(cluster.machines.values()))
     assert machine.manager is not None
     for _ in range(3):

@@ -7,7 +7,6 @@ import os
 import socket
 import struct
 import time
-from collections import Counter
 from contextlib import ExitStack, suppress
 
 from swarm.worker.core.network.facts import DNS_ADDRESS
@@ -15,9 +14,11 @@ from tests.support.networks.callers import TIMEOUT_S, send_request
 from tests.support.networks.lab import AGENT, Lab
 from tests.support.networks.settings import FULL_SIZE, runs_on
 from tests.support.networks.traffic import (
+    PORTS,
     Target,
     list_published,
     send_datagrams,
+    wait_for_kernel_path,
     wait_until_balanced,
 )
 from tests.support.waiting import WAIT_S, until
@@ -25,38 +26,8 @@ from tests.support.waiting import WAIT_S, until
 pytestmark = runs_on("oci")
 
 
-PORTS = "-p 8080:80 -p 8080:80/udp"
 # Docker Swarm forgets a connection after 15 idle minutes.
 IDLE_S = 16 * 60 if FULL_SIZE else 1
-
-
-def wait_for_kernel_path(lab: Lab) -> None:
-    """Wait until all routers have taken over port 8080 from the proxy, which hides the client."""
-    outside = lab.outside
-
-    def is_client_seen() -> bool:
-        return all(outside.ask(n.address, 8080).client == outside.address for n in lab.nodes)
-
-    until(is_client_seen, WAIT_S, "the task sees the client's address through all nodes")
-
-
-def test_published_ports_balance_and_keep_client_address(lab: Lab) -> None:
-    lab.swarmctl("network create -d overlay front")
-    lab.create_service("web", f"--replicas 3 --network front {PORTS}")
-    tasks = lab.wait_for_tasks("web", 3)
-    wait_until_balanced(list_published(lab), tasks)
-    if all(lab.outside.machine is not node.machine for node in lab.nodes):
-        wait_for_kernel_path(lab)
-        wait_until_balanced(list_published(lab), tasks)
-
-    for node, udp in itertools.product(lab.nodes, (False, True)):
-        answers = [lab.outside.ask(node.address, 8080, udp=udp) for _ in range(300)]
-
-        counts = Counter(answer.task_id for answer in answers)
-        assert min(counts[task.id] for task in tasks) >= 60
-        # The proxy serves a local cluster's loopback addresses, and hides the client's address.
-        if not node.address.startswith("127."):
-            assert {answer.client for answer in answers} == {lab.outside.address}
 
 
 def test_one_client_port_reaches_a_task_through_all_nodes(lab: Lab) -> None:
@@ -76,27 +47,6 @@ def test_one_client_port_reaches_a_task_through_all_nodes(lab: Lab) -> None:
 
         for connection in 2 * connections:
             assert send_request(connection).client == lab.outside.address
-
-
-def test_all_names_answer_by_tcp_udp_and_ping(lab: Lab) -> None:
-    lab.swarmctl("network create -d overlay front")
-    lab.create_service("web", "--replicas 3 --network name=front,alias=shop")
-    lab.create_service("caller", "--mode global --network front")
-    tasks = lab.wait_for_tasks("web", 3)
-    callers = [*lab.wait_for_tasks("caller", 5), tasks[0]]
-    wait_until_balanced([Target(caller, "web") for caller in callers], tasks)
-    virtual = lab.find_virtual_address("web", "front")
-    addresses = sorted(task.address_by_network["front"] for task in tasks)
-
-    for caller in callers:
-        assert sorted(caller.resolve("tasks.web")) == addresses
-        for name in ("web", "web.front", "shop"):
-            assert caller.resolve(name) == [virtual]
-        for host in ("web", "web.front", "shop", "tasks.web", virtual):
-            for udp in (False, True):
-                assert caller.ask(host, udp=udp).task_id in {task.id for task in tasks}
-            # Inside the container's file system, ping looks the name up with the C library.
-            caller.run(f"chroot {caller.process}/root /bin/busybox ping -c 1 {host}")
 
 
 def test_names_resolve_after_large_queries_and_without_agent(lab: Lab) -> None:

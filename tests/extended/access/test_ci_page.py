@@ -8,12 +8,17 @@ from pathlib import Path
 
 from ruamel.yaml import YAML
 
-from tests.e2e.test_shop import await_title, pytestmark
 from tests.support.docker.registry import write_app
-from tests.support.loopback.shop import copy_shop, load_shop_images, read_title
+from tests.support.loopback.shop import (
+    SHOP_MARKS,
+    await_title,
+    copy_shop,
+    load_shop_images,
+    read_title,
+)
 from tests.support.pages import DOCS, blocks_of
 
-__all__ = ["pytestmark"]
+pytestmark = SHOP_MARKS
 
 PAGE = DOCS / "how-to" / "deploy-from-ci.md"
 

@@ -23,11 +23,11 @@ from swarm.client import Client, RefusedError, SwarmError
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.cores.stacks_with_users import MARKER, spec_of
 from tests.support.docker.cli import DockerCli
+from tests.support.hostile.specs import ALWAYS_REFUSED, NEEDS_HOST_ACCESS
 from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.loopback.shop import copy_shop, load_shop_images, read_title
 from tests.support.needs import needs
 from tests.support.waiting import until
-from tests.unit.manager.core.rights.test_ways_out import ALWAYS_REFUSED, NEEDS_HOST_ACCESS
 
 pytestmark = needs("dockerd", "busybox", "docker")
 

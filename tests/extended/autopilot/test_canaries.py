@@ -10,9 +10,9 @@ import pytest
 from swarm import api
 from swarm.model.tasks import is_desired_running
 from swarm.model.updates import is_canary_waiting
-from tests.e2e.test_update_under_load import PORT, load
 from tests.support.docker.cli import DockerCli
 from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.load import PORT, load
 from tests.support.waiting import until
 
 WEB = "shop_web"

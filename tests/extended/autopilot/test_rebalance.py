@@ -3,8 +3,8 @@
 import time
 from collections import Counter
 
-from tests.e2e.test_update_under_load import HEALTH, PORT, load
 from tests.support.loopback.cluster import Cluster, Clusters
+from tests.support.loopback.load import HEALTH, PORT, load
 from tests.support.waiting import until
 
 NODE = "worker-1"

@@ -15,7 +15,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.runtime.port import Runtime
-from tests.integration.test_runtime_like_docker import PYTHON_MOUNTS, open_runtimes, probe, start
+from tests.support.agent.probe import PYTHON_MOUNTS, open_runtimes, probe, start
 from tests.support.docker.engine import CLASSIC_STORE, run_engine
 from tests.support.needs import DOCKER, needs
 from tests.support.paths import ROOT

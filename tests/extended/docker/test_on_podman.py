@@ -10,10 +10,8 @@ import pytest
 
 from swarm import api
 from swarm.worker.runtime.port import RuntimeRefused
-from tests.integration.test_runtime_networks import (
-    Node,
-    node,
-    sh,
+from tests.support.agent.routed_runtime import RoutedRuntime, node, sh
+from tests.support.conformance.links import (  # noqa: F401
     test_host_shares_the_network_and_none_has_loopback,
     test_task_prepared_before_a_restart_gets_its_links,
 )
@@ -21,11 +19,7 @@ from tests.support.linux.leftovers import mounts_of, processes_of
 from tests.support.needs import OCI, needs, require
 from tests.support.waiting import until
 
-__all__ = [
-    "node",
-    "test_host_shares_the_network_and_none_has_loopback",
-    "test_task_prepared_before_a_restart_gets_its_links",
-]
+__all__ = ["node"]
 
 pytestmark = [needs(*OCI), pytest.mark.parametrize("node", ["podman"], indirect=True)]
 
@@ -63,13 +57,13 @@ def podman() -> Iterator[Path]:
             subprocess.run(["umount", mount.split()[4]], check=False)
 
 
-async def test_subpath_is_refused(node: Node) -> None:
+async def test_subpath_is_refused(node: RoutedRuntime) -> None:
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/v", volume_subpath="a")
     with pytest.raises(RuntimeRefused, match="Podman's Docker API can't mount a subpath"):
         await node.runtime.prepare(sh("part", "true", mounts=[mount]))
 
 
-async def test_new_volume_gets_its_options_and_labels(node: Node, tmp_path: Path) -> None:
+async def test_new_volume_gets_its_options_and_labels(node: RoutedRuntime, tmp_path: Path) -> None:
     (folder := tmp_path / "disk").mkdir()
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="bound", target="/v")
     mount.volume_options.update(type="none", o="bind", device=str(folder))

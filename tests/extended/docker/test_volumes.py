@@ -5,12 +5,13 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from tests.extended.nodes.test_image_volume import (
+from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.volumes import (
+    create,
     keeps_its_rows,
     keeps_its_volume_until_it_is_pruned,
+    volumes,
 )
-from tests.integration.test_volumes import create, volumes
-from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 
 

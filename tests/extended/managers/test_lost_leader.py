@@ -8,10 +8,15 @@ import grpc
 
 from swarm import api
 from swarm.local import record
-from tests.integration.test_node_failures import processes, service_names
-from tests.integration.test_node_logs import create, service
-from tests.integration.test_node_roles import is_worker, refused
 from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.daemon_calls import (
+    create_from_spec,
+    is_worker,
+    processes,
+    refused,
+    script_spec,
+    service_names,
+)
 from tests.support.loopback.daemons import (
     Daemon,
     Daemons,
@@ -115,11 +120,11 @@ TICKS = "i=0; while :; do i=$((i+1)); echo tick $i; sleep 0.1; done"
 
 def test_followed_logs_continue_after_leader_is_killed(daemons: Daemons) -> None:
     nodes = daemons.cluster(3, detects_failures=True)
-    spec = service("ticks", TICKS)
+    spec = script_spec("ticks", TICKS)
     spec.replicated.replicas = 3
     leader = leader_of(nodes)
     reader = next(node for node in nodes if node is not leader)
-    create(reader, spec)
+    create_from_spec(reader, spec)
     until(lambda: len(reader.running()) == 3)
     on_survivors = {task.id for task in reader.tasks() if task.node_id != leader.info().node_id}
     lines: dict[str, list[int]] = {}

@@ -3,7 +3,7 @@
 import shutil
 
 from swarm import api
-from tests.integration.test_node_roles import is_worker
+from tests.support.loopback.daemon_calls import is_worker
 from tests.support.loopback.daemons import (
     Daemons,
     follower_of,

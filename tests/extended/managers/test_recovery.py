@@ -2,7 +2,7 @@
 
 import shutil
 
-from tests.integration.test_recovery import swarmctl
+from tests.support.loopback.daemon_calls import swarmctl
 from tests.support.loopback.daemons import Daemons, follower_of, leader_of, settled
 from tests.support.waiting import until
 

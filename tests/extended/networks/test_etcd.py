@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from tests.e2e.networks.test_names import deploy
 from tests.support.images.debian import write_etcd_image
 from tests.support.needs import needs
-from tests.support.networks.lab import STATE, Lab
+from tests.support.networks.lab import STATE, Lab, deploy
 from tests.support.networks.settings import runs_on
 
 pytestmark = runs_on("oci", "docker")

@@ -2,31 +2,17 @@
 
 from __future__ import annotations
 
-from tests.e2e.networks.test_isolation import (
+from tests.support.conformance.networks import (  # noqa: F401
+    test_all_names_answer_by_tcp_udp_and_ping,
     test_forged_packets_reach_no_task,
     test_internal_network_reaches_nothing_outside,
     test_only_tasks_that_share_a_network_reach_each_other,
-)
-from tests.e2e.networks.test_names import (
     test_own_name_servers_are_asked_from_the_task,
-    test_stack_gets_its_own_service_on_a_shared_network,
-)
-from tests.e2e.networks.test_reach import (
-    test_all_names_answer_by_tcp_udp_and_ping,
     test_published_ports_balance_and_keep_client_address,
+    test_stack_gets_its_own_service_on_a_shared_network,
 )
 from tests.support.networks.lab import Lab
 from tests.support.networks.settings import runs_on
-
-__all__ = [
-    "test_own_name_servers_are_asked_from_the_task",
-    "test_stack_gets_its_own_service_on_a_shared_network",
-    "test_all_names_answer_by_tcp_udp_and_ping",
-    "test_forged_packets_reach_no_task",
-    "test_internal_network_reaches_nothing_outside",
-    "test_only_tasks_that_share_a_network_reach_each_other",
-    "test_published_ports_balance_and_keep_client_address",
-]
 
 pytestmark = runs_on("docker")
 

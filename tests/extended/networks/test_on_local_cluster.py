@@ -5,25 +5,16 @@ from __future__ import annotations
 import socket
 from contextlib import suppress
 
-from tests.e2e.networks.test_isolation import (
+from tests.support.conformance.networks import (  # noqa: F401
+    test_all_names_answer_by_tcp_udp_and_ping,
     test_forged_packets_reach_no_task,
     test_only_tasks_that_share_a_network_reach_each_other,
-)
-from tests.e2e.networks.test_reach import (
-    test_all_names_answer_by_tcp_udp_and_ping,
     test_published_ports_balance_and_keep_client_address,
 )
 from tests.support.networks.lab import Lab, Node
 from tests.support.networks.settings import runs_on
 from tests.support.networks.traffic import Target, wait_until_balanced
 from tests.support.waiting import WAIT_S, until
-
-__all__ = [
-    "test_all_names_answer_by_tcp_udp_and_ping",
-    "test_forged_packets_reach_no_task",
-    "test_only_tasks_that_share_a_network_reach_each_other",
-    "test_published_ports_balance_and_keep_client_address",
-]
 
 pytestmark = runs_on("local")
 

@@ -5,11 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.integration.test_docker_socket import (
-    call,
-    swarm_header,
-)
-from tests.support.docker.cli import DockerCli
+from tests.support.docker.cli import DockerCli, call, swarm_header
 from tests.support.loopback.daemons import Daemons
 
 

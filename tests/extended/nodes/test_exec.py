@@ -7,10 +7,8 @@ import signal
 import subprocess
 import sys
 
-from tests.integration.test_attach import (
-    Terminal,
-)
 from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.terminal import Terminal
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S, until
 

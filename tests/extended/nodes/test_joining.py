@@ -13,7 +13,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.integration.test_node_joining import one_line, refused
+from tests.support.loopback.daemon_calls import one_line, refused
 from tests.support.loopback.daemons import Daemon, Daemons, settled
 from tests.support.waiting import until
 

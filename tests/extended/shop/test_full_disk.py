@@ -1,10 +1,10 @@
 """A release of examples/shop succeeds although one node has a full disk."""
 
-from tests.e2e.test_shop_data import Shop, pytestmark
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, Node, start_lab
+from tests.support.volumes.shop import SHOP_MARKS, ShopInLab
 from tests.support.waiting import until
 
-__all__ = ["pytestmark"]
+pytestmark = SHOP_MARKS
 
 
 def test_release_of_the_shop_avoids_a_full_disk() -> None:
@@ -18,7 +18,7 @@ def test_release_of_the_shop_avoids_a_full_disk() -> None:
         script = "'busybox cat /dev/zero >/v/zeros; busybox sleep 1d'"
         lab.swarmctl(f"service create -d --name fill {fill} {IMAGE_MOUNT} {IMAGE} -c {script}")
         until(lambda: "disk" in lab.swarmctl("node ls 2>&1").lower(), saying="n3's disk is full")
-        shop = Shop(lab)
+        shop = ShopInLab(lab)
         shop.deploy()
         with shop.ordering():
             shop.check_orders()

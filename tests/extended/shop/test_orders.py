@@ -6,11 +6,11 @@ import re
 
 import pytest
 
-from tests.e2e.test_shop_data import Shop, check_restore_and_move, is_down, pytestmark
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, SWARMD, Lab, Node, start_lab
+from tests.support.volumes.shop import SHOP_MARKS, ShopInLab, check_restore_and_move, is_down
 from tests.support.waiting import until
 
-__all__ = ["pytestmark"]
+pytestmark = SHOP_MARKS
 
 
 def create_stray_volume(lab: Lab, node: Node) -> None:
@@ -25,7 +25,7 @@ def create_stray_volume(lab: Lab, node: Node) -> None:
 
 
 def check_orders_survive(lab: Lab) -> None:
-    shop = Shop(lab)
+    shop = ShopInLab(lab)
     shop.deploy()
     check_restore_and_move(shop)
     home, _ = shop.find_database()

@@ -6,9 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_shop import APP, STACK_DEPLOY, Shop, await_title, pytestmark
 from tests.support.loopback.cluster import Clusters
 from tests.support.loopback.shop import (
+    APP,
+    SHOP_MARKS,
+    STACK_DEPLOY,
+    ShopReleases,
+    await_title,
     copy_shop,
     count_sold,
     load_shop_images,
@@ -17,7 +21,7 @@ from tests.support.loopback.shop import (
 )
 from tests.support.waiting import until
 
-__all__ = ["pytestmark"]
+pytestmark = SHOP_MARKS
 
 COMPOSE_UP = "compose -f {folder}/compose.yaml up -q -d"
 
@@ -26,7 +30,7 @@ COMPOSE_UP = "compose -f {folder}/compose.yaml up -q -d"
 def test_bad_releases_fail_no_request(clusters: Clusters, tmp_path: Path, command: str) -> None:
     cluster = clusters.up(2, 0, "oci")
     load_shop_images(cluster, tmp_path)
-    shop = Shop(cluster, tmp_path / "shop", command)
+    shop = ShopReleases(cluster, tmp_path / "shop", command)
     addresses = [cluster.address(name) for name in cluster.nodes()]
     assert shop.release(builds=True)[0] == {"shop_db", *APP}
     await_title(addresses, "The shop")

@@ -5,7 +5,7 @@ import threading
 import time
 
 from swarm import api
-from tests.integration.test_node_failures import error_of, processes, service_names
+from tests.support.loopback.daemon_calls import processes, refused, service_names
 from tests.support.loopback.daemons import Daemons, leader_of, settled
 from tests.support.waiting import until
 
@@ -72,8 +72,7 @@ def test_lost_quorum_is_reported_and_tasks_keep_running(daemons: Daemons) -> Non
         lambda: alone.control.GetNode(api.GetNodeRequest(reference="self"), timeout=1),
     ):
         began = time.monotonic()
-        error = error_of(call)
-        assert "does not have a leader" in error.details()  # type: ignore[attr-defined]
+        assert "does not have a leader" in refused(call)
         assert time.monotonic() - began < 8
     assert processes(managers) == before
     for node in managers[1:]:

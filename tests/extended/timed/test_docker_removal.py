@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.integration.test_runtime_networks import BACK, FRONT, Node, docker_only, node, sh
+from tests.support.agent.routed_runtime import BACK, FRONT, RoutedRuntime, docker_only, node, sh
 
 __all__ = ["node"]
 
 
 @docker_only
-async def test_removal_without_an_agent_is_not_delayed(node: Node):
+async def test_removal_without_an_agent_is_not_delayed(node: RoutedRuntime):
     await node.runtime.prepare(sh("t1", "sleep 600", networks=(BACK, FRONT)))
     await node.runtime.start("t1")
     assert await node.count_links() == 2

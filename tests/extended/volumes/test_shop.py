@@ -3,13 +3,13 @@
 import shlex
 import sys
 
-from tests.e2e.test_shop_data import Shop, is_down, pytestmark
 from tests.support.networks.lab import start_lab
 from tests.support.pages import blocks_of
 from tests.support.paths import EXAMPLES
+from tests.support.volumes.shop import SHOP_MARKS, ShopInLab, is_down
 from tests.support.waiting import until
 
-__all__ = ["pytestmark"]
+pytestmark = SHOP_MARKS
 
 # This runs a script in a terminal, as a user would.
 IN_TERMINAL = "import os, pty, sys; sys.exit(bool(pty.spawn(['sh', '-ec', sys.argv[1]])))"
@@ -27,7 +27,7 @@ def test_shop_returns_with_its_orders() -> None:
             script = shlex.quote(f"cd; PATH={sys.prefix}/bin:$PATH; {block}")
             print(lab.nodes[0].shell(f'echo y | {sys.executable} -c "{IN_TERMINAL}" {script}'))
 
-        shop = Shop(lab)
+        shop = ShopInLab(lab)
         shop.deploy()
         with shop.ordering():
             shop.check_orders()

@@ -108,3 +108,17 @@ class DataCluster(SmallCluster):
             if changed != node:
                 self.propose(lambda draft, changed=changed: draft.replace(changed))
         return done
+
+
+def cluster_with_rows(*mounts: str, replicas: int | None = 1) -> DataCluster:
+    cluster = DataCluster()
+    cluster.unnamed_data["g_db"] = ["/srv"]
+    cluster.deploy(db(*mounts, replicas=replicas))
+    for rows in cluster.disks.values():
+        rows.append("row")
+    return cluster
+
+
+def as_job(spec: api.ServiceSpec, count: int = 1) -> api.ServiceSpec:
+    spec.replicated_job.max_concurrent = spec.replicated_job.total_completions = count
+    return spec

@@ -88,3 +88,11 @@ def spread_of(cluster, name: str, spec: api.ServiceSpec) -> dict[str, int]:
     cluster.create_service(name, spec)
     cluster.obey()
     return cluster.spread(name)
+
+
+def drain(cluster, name: str, most: int = 1) -> None:
+    def change(node) -> None:
+        node.spec.availability = api.NODE_AVAILABILITY_DRAIN
+        node.spec.drain.max_unavailable = most
+
+    cluster.change_node(name, change)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import json
 import os
 import socket
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 
 from tests.support.docker import current_docker
 from tests.support.needs import require
+from tests.support.waiting import until
 
 
 class DockerCli:
@@ -56,3 +58,19 @@ class DockerCli:
         # The connection is closed together with the response.
         connection.request(method, path, body, headers={"Connection": "close"})
         return connection.getresponse()
+
+
+def call(docker: DockerCli, method: str, path: str, body: str = "") -> tuple[int, str]:
+    """Return the status and the error message of a request that fails."""
+    with docker.get(path, method, body) as response:
+        return response.status, json.loads(response.read())["message"]
+
+
+def swarm_header(docker: DockerCli) -> str:
+    """Return the header Swarm of /_ping, which is missing if swarmd takes over a second."""
+
+    def ping() -> str:
+        with docker.get("/_ping") as response:
+            return response.headers.get("Swarm", "")
+
+    return until(ping, saying="a ping with the header Swarm")

@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import http.client
+import json
 import re
 import shutil
 import threading
 from collections.abc import Generator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import pytest
+
 from tests.support.images.debian import write_debian_image, write_postgres_image
 from tests.support.loopback.cluster import Cluster
+from tests.support.needs import needs
 from tests.support.paths import EXAMPLES
+from tests.support.waiting import until
 
 PORT = 8091
+SHOP_MARKS = [needs("dockerd", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
+STACK_DEPLOY = "stack deploy -q --detach=false -c {folder}/compose.yaml shop"
+APP = {"shop_migrate", "shop_web"}
 
 
 def load_shop_images(cluster: Cluster, scratch: Path) -> None:
@@ -84,3 +92,54 @@ def send_customers(addresses: Sequence[str]) -> Generator[Visits]:
         over.set()
         for thread in threads:
             thread.join()
+
+
+class ShopReleases:
+    """Deploys the files in `folder` with one command, through one of the managers."""
+
+    def __init__(self, cluster: Cluster, folder: Path, command: str) -> None:
+        self.cluster, self.folder, self.command = cluster, copy_shop(folder), command
+        self.host = cluster.hosts()[0]
+
+    def edit(self, name: str, old: str, new: str) -> None:
+        text = (self.folder / name).read_text()
+        assert old in text
+        (self.folder / name).write_text(text.replace(old, new, 1))
+
+    def set_migration(self, name: str, sql: str) -> None:
+        (self.folder / "app/migrations" / name).write_text(sql)
+
+    def release(self, *, builds: bool, code: int = 0, command: str = "") -> tuple[set[str], str]:
+        """Plan and deploy. Return the services that got new tasks, and the command's errors."""
+        words = ["-H", self.host, *(command or self.command).format(folder=self.folder).split()]
+        planned = self.cluster.run(*words, "--plan", "--format=json")
+        assert planned.stdout, planned.stderr
+        plan = json.loads(planned.stdout)
+        assert planned.returncode == (2 if plan["Changes"] else 0)
+        tasks, images = self.list_tasks(), self.list_images()
+        done = self.cluster.run(*words)
+        assert (done.returncode, done.stdout) == (code, ""), done.stderr
+        assert bool(plan["Builds"]) == bool(self.list_images() - images) == builds
+        started = {name for task, name in self.list_tasks().items() if task not in tasks}
+        expected = {task["Service"] for task in plan["Start"]}
+        # A plan assumes that everything works.
+        assert started == expected if code == 0 else started <= expected
+        return started, done.stderr
+
+    def list_tasks(self) -> dict[str, str]:
+        """Map the id of each task to the name of its service."""
+        with self.cluster.connect() as client:
+            return {view.task.id: view.task.service_name for view in client.tasks.list()}
+
+    def list_images(self) -> set[str]:
+        with self.cluster.connect() as client:
+            return {image.id for image in client.images.list()}
+
+
+def await_title(addresses: Sequence[str], title: str) -> None:
+    def is_shown() -> bool:
+        with suppress(OSError):
+            return {read_title(address) for address in addresses} == {title}
+        return False
+
+    until(is_shown, saying=title)

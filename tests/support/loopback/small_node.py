@@ -83,3 +83,26 @@ def small_node(request: pytest.FixtureRequest, runtime: str) -> Iterator[SmallNo
         daemon = daemons.new(runtime=runtime, folder=disk).start()
         daemon.init(heartbeat_period_ns=SLOW_HEARTBEAT_NS)
         yield SmallNode(daemon, scratch)
+
+
+@pytest.fixture
+def small_disk(daemons: Daemons) -> Iterator[Path]:
+    """Mount a file system that is barely large enough for a manager's Raft log."""
+    with mount_tmpfs(daemons.folder / "small", "160m") as folder:
+        yield folder
+        for one in daemons.all:
+            one.stop_hard()
+
+
+def fill(path: Path) -> None:
+    with path.open("wb", buffering=0) as handle:
+        try:
+            while True:
+                handle.write(b"\0" * (1 << 20))
+        except OSError:
+            pass
+        try:
+            while True:
+                handle.write(b"\0" * 256)
+        except OSError:
+            pass

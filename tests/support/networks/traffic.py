@@ -14,6 +14,8 @@ from tests.support.networks.callers import TIMEOUT_S, Answer, Caller, send_reque
 from tests.support.networks.lab import Lab, Task
 from tests.support.waiting import WAIT_S, until
 
+PORTS = "-p 8080:80 -p 8080:80/udp"
+
 
 class Target(NamedTuple):
     caller: Caller
@@ -135,3 +137,13 @@ def send_datagrams(targets: Sequence[Target]) -> Generator[list[dict[str, float]
         finally:
             stopped.set()
             list(senders)
+
+
+def wait_for_kernel_path(lab: Lab) -> None:
+    """Wait until all routers have taken over port 8080 from the proxy, which hides the client."""
+    outside = lab.outside
+
+    def is_client_seen() -> bool:
+        return all(outside.ask(n.address, 8080).client == outside.address for n in lab.nodes)
+
+    until(is_client_seen, WAIT_S, "the task sees the client's address through all nodes")

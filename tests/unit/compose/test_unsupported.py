@@ -5,7 +5,7 @@ import pytest
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.project import format_notes
-from tests.unit.compose.conftest import Files
+from tests.support.fakes.compose_files import Files
 
 VOLUME = "volumes: [{type: volume, source: v, target: /v, volume: {subpath: %s}}]"
 BRIDGE = "com.docker.network.bridge"

@@ -291,7 +291,8 @@ DIFFERENT: dict[str, str] = {
 
 @cache
 def names_of_tests() -> frozenset[str]:
-    text = "\n".join(file.read_text() for file in TESTS.rglob("test_*.py"))
+    files = [*TESTS.rglob("test_*.py"), *TESTS.glob("support/conformance/*.py")]
+    text = "\n".join(file.read_text() for file in files)
     return frozenset(re.findall(r"^ *(?:async )?def (\w+)", text, re.MULTILINE))
 
 

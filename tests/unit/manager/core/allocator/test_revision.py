@@ -7,18 +7,17 @@ from swarm.manager.core.store.retention import KEPT_REVISIONS
 from swarm.manager.core.validate import service
 from swarm.model.messages import copy_with
 from swarm.model.updates import has_canary, is_canary_waiting, is_paused
-from tests.unit.manager.core.orchestrator.test_canary import Trial, web
-from tests.unit.manager.core.validate.test_releases import spec
+from tests.support.cores.releases import CanaryCluster, spec, web
 
 
 @pytest.fixture
-def shop() -> Trial:
-    made = Trial()
+def shop() -> CanaryCluster:
+    made = CanaryCluster()
     made.deploy(spec("web", "v1", 3), seconds=0)
     return made
 
 
-def pause_after_last_replica(shop: Trial, *, restart_s: int) -> None:
+def pause_after_last_replica(shop: CanaryCluster, *, restart_s: int) -> None:
     """Pause an update to v2 whose replicas have data, so that they all stay on v2."""
     shop.unnamed_data["web"] = ["/data"]
     shop.deploy(spec("web", "v2", 3), seconds=0)

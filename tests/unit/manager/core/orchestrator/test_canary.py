@@ -5,53 +5,26 @@ import pytest
 from swarm import api
 from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import canaries, service
+from swarm.manager.core.validate import service
 from swarm.model.docker.service import service_to_json
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
-from tests.unit.manager.core.orchestrator.test_schedule import job
-from tests.unit.manager.core.validate.test_releases import (
+from tests.support.cores.releases import (
     SUCCEEDED,
-    Shop,
+    CanaryCluster,
+    job,
     reason,
     spec,
+    web,
     with_migration,
 )
 
 AFTER = "swarm.canary.promote-after"
 
 
-def web(image, replicas=6, canary=1, name="web", labels=(), **fields) -> api.ServiceSpec:
-    made = spec(name, image, replicas, **fields)
-    made.annotations.labels.update({"swarm.canary": str(canary), **dict(labels)})
-    return made
-
-
-class Trial(Shop):
-    def row(self, name="web") -> api.Service:
-        return self.store.service_by_name(name)
-
-    def versions(self, name="web") -> list[str]:
-        return sorted(map(self.image_of, self.running(self.row(name).id)))
-
-    def canary(self) -> api.Task:
-        (task,) = (t for t in self.running(self.row().id) if t.slot in self.row().canary.slots)
-        return task
-
-    def problems(self) -> list[api.Problem]:
-        return problems_of_service(self.store, self.row(), self.now_ns)
-
-    def end(self, **fields) -> api.EndCanariesResponse:
-        request = api.EndCanariesRequest(**fields)
-        transaction, answer = canaries.end(self.store, request, self.ids, self.now_ns, "ben")
-        self.submit(transaction)
-        self.pass_time(20)
-        return answer
-
-
 @pytest.fixture
-def shop() -> Trial:
+def shop() -> CanaryCluster:
     """Return a cluster in which one of six replicas tries the image v2."""
-    made = Trial()
+    made = CanaryCluster()
     made.add_node("b")
     made.deploy(web("v1"))
     made.deploy(web("v2"))
@@ -196,7 +169,7 @@ def test_other_ports_are_refused(shop):
 
 
 def test_single_replica_and_restart_get_no_canary():
-    shop = Trial()
+    shop = CanaryCluster()
     shop.deploy(web("v1", 1), web("v1", 2, name="api"))
     restarted = web("v1", 2, name="api")
     restarted.task.force_update = 1
@@ -213,7 +186,7 @@ def release(image: str) -> list[api.ServiceSpec]:
 
 
 def test_stack_abort_undoes_the_whole_release():
-    shop = Trial()
+    shop = CanaryCluster()
     shop.deploy(*release("v1"))
     shop.deploy(*release("v2"))
     assert (shop.versions("cache"), shop.versions("front")) == (["v2"], ["v1"])
@@ -224,7 +197,7 @@ def test_stack_abort_undoes_the_whole_release():
 
 
 def test_stack_promote_releases_the_dependents():
-    shop = Trial()
+    shop = CanaryCluster()
     shop.deploy(*release("v1"))
     shop.deploy(*release("v2"))
     answer = shop.end(stack="shop", promote=True)
@@ -241,7 +214,7 @@ def test_stack_abort_keeps_the_release_before_a_manual_canary(shop):
 
 
 def test_canary_that_keeps_its_task_runs():
-    shop, moved = Trial(), web("v1")
+    shop, moved = CanaryCluster(), web("v1")
     moved.task.placement.constraints.append("node.hostname==a")
     shop.deploy(web("v1"))
     shop.deploy(moved)
@@ -255,7 +228,7 @@ def test_waiting_run_leaves_an_aborted_release(target):
         nightly.depends_on.add(service_name="web")
         shop.deploy(web(image), nightly)
 
-    shop = Trial()
+    shop = CanaryCluster()
     deploy("v1")
     deploy("v2")
     shop.submit(service.run(shop.store, shop.row("job").id, shop.now_ns, "ann", replace=False))
@@ -267,7 +240,7 @@ def test_waiting_run_leaves_an_aborted_release(target):
 
 
 def test_waiting_for_a_canary_is_a_problem_only_after_its_abort():
-    shop = Trial()
+    shop = CanaryCluster()
     shop.deploy(*release("v1"))
     shop.deploy(*release("v2"))
     assert not problems_of_service(shop.store, shop.row("front"), shop.now_ns)
@@ -329,14 +302,14 @@ def test_clock_step_does_not_promote_a_canary(shop):
 
 
 def test_service_that_never_worked_gets_no_canary():
-    shop = Trial()
+    shop = CanaryCluster()
     shop.deploy(web("bad", 2), seconds=1)
     shop.deploy(web("v2", 2))
     assert shop.versions() == mixed(0, 2)
 
 
 def test_canary_of_a_one_shot_replica_may_complete():
-    shop, specs = Trial(), [web(image, 2) for image in ("v1", "v2")]
+    shop, specs = CanaryCluster(), [web(image, 2) for image in ("v1", "v2")]
     for made in specs:
         made.task.restart.condition = api.RESTART_CONDITION_NONE
         shop.deploy(made)
@@ -353,7 +326,7 @@ def test_planned_promotion_is_refused_for_a_newer_canary(shop):
 
 
 def test_canary_that_has_not_started_can_only_be_aborted():
-    shop = Trial()
+    shop = CanaryCluster()
     shop.deploy(*release("v1"))
     shop.stuck_images.add("v2")
     shop.deploy(*release("v2"))
@@ -364,7 +337,7 @@ def test_canary_that_has_not_started_can_only_be_aborted():
 
 
 def test_stack_without_a_good_release_can_abort():
-    shop = Trial()
+    shop = CanaryCluster()
     with pytest.raises(InvalidRequest, match="nothing found in stack"):
         shop.end(stack="shop")
     shop.deploy(*release("v1"), spec("mail", "bad"))
@@ -374,7 +347,7 @@ def test_stack_without_a_good_release_can_abort():
 
 
 def test_ports_can_change_whenever_there_is_no_canary():
-    shop, port = Trial(), {"ports": [{"target_port": 80}]}
+    shop, port = CanaryCluster(), {"ports": [{"target_port": 80}]}
     shop.deploy(web("v1", 2))
     with pytest.raises(InvalidRequest, match="can't try other ports"):
         shop.deploy(web("v2", 2, endpoint=port))

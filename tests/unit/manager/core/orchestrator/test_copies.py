@@ -22,7 +22,7 @@ from tests.support.cores.placement import (
     start,
     with_volume,
 )
-from tests.unit.manager.core.orchestrator.test_transfers import (
+from tests.support.cores.transfers import (
     answer,
     begin,
     list_problems,

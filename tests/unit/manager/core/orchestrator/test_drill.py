@@ -10,13 +10,9 @@ from swarm.manager.core.store import Store
 from swarm.model.containers import new_container_spec
 from swarm.model.settings import BACKUP, NO_BACKUP
 from tests.support.cores.data_cluster import db
+from tests.support.cores.routed_cluster import create_network, create_service, report_path
 from tests.support.cores.small_cluster import CPU, GIB, SmallCluster
-from tests.unit.manager.core.orchestrator.test_networks import (
-    create_network,
-    create_service,
-    report_path,
-)
-from tests.unit.manager.core.orchestrator.test_transfers import HOUR_S, add_target, begin, work
+from tests.support.cores.transfers import HOUR_S, add_target, begin, work
 
 STAYS_DOWN, GAP = api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_GAP
 IMAGE_ID = "sha256:" + "a" * 64

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from tests.unit.manager.core.orchestrator.test_rolling_drain import drain
+from tests.support.cores.placement import drain
 
 SECOND = 1_000_000_000
 HOUR = 3600 * SECOND

@@ -5,17 +5,10 @@ import random
 import pytest
 
 from swarm import api
+from tests.support.cores.placement import drain
 
 CPU = 1_000_000_000
 SECOND = 1_000_000_000
-
-
-def drain(cluster, name: str, most: int = 1) -> None:
-    def change(node) -> None:
-        node.spec.availability = api.NODE_AVAILABILITY_DRAIN
-        node.spec.drain.max_unavailable = most
-
-    cluster.change_node(name, change)
 
 
 def running_on(cluster, service: str) -> list[str]:

@@ -17,6 +17,7 @@ from swarm.model.health import Criteria
 from swarm.model.restart import has_run
 from swarm.model.schedules import describe_schedule, describe_schedule_problem
 from swarm.model.tasks import is_terminal
+from tests.support.cores.releases import job
 from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 COMPLETE, FAILED = api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED
@@ -64,19 +65,6 @@ class Jobs(SmallCluster):
 @pytest.fixture
 def jobs() -> Jobs:
     return Jobs()
-
-
-def job(schedule="* * * * *", image="v1", total=1, **settings: str) -> api.ServiceSpec:
-    spec = SmallCluster.spec(image=image)
-    spec.annotations.name = "job"
-    spec.annotations.labels["swarm.schedule"] = schedule
-    for name, value in settings.items():
-        spec.annotations.labels[f"swarm.schedule.{name.replace('_', '-')}"] = value
-    if total is None:
-        spec.global_job.SetInParent()
-    else:
-        spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=total))
-    return spec
 
 
 def test_deployment_succeeds_without_a_run(jobs):

@@ -7,10 +7,9 @@ from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.model import settings
 from swarm.model.messages import copy_with
 from swarm.model.stacks import anonymous_volume_labels
+from tests.support.cores.blog import Blog, has_action, with_services
 from tests.support.cores.data_cluster import db
-from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
-from tests.unit.manager.core.orchestrator.test_transfer_turns import with_services
-from tests.unit.manager.core.orchestrator.test_transfers import add_target, begin, skip_hours
+from tests.support.cores.transfers import add_target, begin, skip_hours
 
 
 def step_at(blog: Blog, action: str):

@@ -5,24 +5,11 @@ import pytest
 from swarm import api
 from swarm.manager.core.transfers.turns import waits_for
 from swarm.model.transfers import gate_report_id, has_ended
+from tests.support.cores.blog import Blog, has_action, with_services
 from tests.support.cores.data_cluster import db
-from tests.unit.manager.core.orchestrator.test_backups import Blog, has_action
-from tests.unit.manager.core.orchestrator.test_transfers import (
-    add_target,
-    begin,
-    row_of,
-    skip_hours,
-)
+from tests.support.cores.transfers import begin, row_of, skip_hours
 
 PAUSE, RESUME, UPLOAD = api.BACKUP_STAGE_PAUSE, api.BACKUP_STAGE_RESUME, api.BACKUP_STAGE_UPLOAD
-
-
-def with_services(*specs: api.ServiceSpec) -> Blog:
-    blog = Blog()
-    add_target(blog, "s3:host/bucket", is_default=None, schedule="manual")
-    if specs:
-        blog.deploy(*specs)
-    return blog
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.quarantine import Failure
@@ -37,17 +36,23 @@ from tests.support.cores.placement import (
     with_volume,
 )
 from tests.support.cores.small_cluster import SmallCluster
+from tests.support.cores.transfers import (
+    HOUR_S,
+    PASSWORD,
+    add_target,
+    answer,
+    begin,
+    drain_with_volumes,
+    list_problems,
+    list_steps,
+    row_of,
+    skip_hours,
+    work,
+)
 from tests.support.cores.volume_records import add_rows, record
 
-PASSWORD = "the user's password"
-HOUR_S = 3600
 # Another cluster has made this backup.
 FOREIGN = api.VolumeBackup(id="b", volumes=["data", "wal"])
-NEW_ROW_BY_KIND = {
-    "backup": transfers.new_backup,
-    "move": transfers.new_move,
-    "copy": transfers.new_copy,
-}
 
 
 @pytest.fixture
@@ -66,85 +71,10 @@ def database(cluster, **task) -> api.ServiceSpec:
     return labelled(spec, BACKUP_SCHEDULE.label, "manual")
 
 
-def add_target(cluster, location: str, name: str = "offsite", **fields) -> None:
-    fields = {
-        "name": name,
-        "location": location,
-        "password": PASSWORD,
-        "is_default": False,
-    } | fields
-    request = api.CreateBackupTargetRequest(**fields)
-    cluster.request(objects.create(backup_targets.new_target(cluster.store, request, name), "user"))
-
-
-def begin(cluster, kind: str, volume: str = "data", found=(), **fields) -> str:
-    key = cluster.ids.new()
-    number = api.TransferKind.Value(f"TRANSFER_KIND_{kind.upper()}")
-    request = api.CreateTransferRequest(kind=number, volume=volume, **fields)
-    if kind == "restore":
-        row = transfers.new_restore(cluster.store, request, key, found)
-    else:
-        row = NEW_ROW_BY_KIND[kind](cluster.store, request, key)
-    cluster.request(objects.create(row, "user"))
-    return key
-
-
-def list_steps(cluster) -> dict[str, tuple[str, api.VolumeStep]]:
-    """Map the action of each step that has to end to its node and the step."""
-    found = (
-        one
-        for row in cluster.store.rows(api.Transfer)
-        for one in steps.steps_of(cluster.store, row)
-    )
-    return {one[1].WhichOneof("action"): one for one in found if not steps.is_standing(one[1])}
-
-
-def answer(cluster, node: str, step: api.VolumeStep, error: str = "") -> None:
-    result = api.StepResult(step_id=step.id, error=error, backup=api.VolumeBackup(id=step.id))
-    cluster.change_node(node, lambda row: row.description.step_results.append(result))
-    cluster.obey()
-
-
-def work(cluster, until: str = "") -> list[str]:
-    """Let steps succeed until one has the action `until`, and return their actions."""
-    done: list[str] = []
-    while found := [one for one in list_steps(cluster).items() if one[1][0] not in cluster.silent]:
-        action, (node, step) = found[0]
-        if action == until:
-            break
-        answer(cluster, node, step)
-        done.append(action)
-    return done
-
-
-def row_of(cluster, key: str) -> api.Transfer:
-    return cluster.store.get(api.Transfer, key)
-
-
 def back_up(cluster, volume: str = "data") -> api.VolumeBackup:
     key = begin(cluster, "backup", volume)
     work(cluster)
     return row_of(cluster, key).backup
-
-
-def list_problems(cluster) -> list[str]:
-    tracker = ProblemTracker()
-    list(tracker.refresh(cluster.store, cluster.now_ns))
-    return [problem.text for problem in tracker.list_problems() if problem.subject != "node"]
-
-
-def skip_hours(cluster, hours: float) -> None:
-    cluster.clock_set_s += hours * HOUR_S
-    cluster.obey()
-
-
-def drain(cluster, node: str) -> None:
-    def change(row: api.Node) -> None:
-        row.spec.availability = DRAIN
-        row.spec.drain.CopyFrom(api.DrainInTurn(max_unavailable=1, move_volumes=True))
-
-    cluster.change_node(node, change)
-    cluster.obey()
 
 
 def test_move_takes_the_whole_group_and_counts_no_failure(cluster) -> None:
@@ -262,7 +192,7 @@ def test_volume_in_transfer_cant_be_moved_or_abandoned(cluster) -> None:
 def test_drain_moves_one_group_at_a_time_and_retries(cluster) -> None:
     start(cluster, "files", with_volume(cluster, "files", placement=on("a")))
     cluster.update_service("files", with_volume(cluster, "files"))
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     assert len(cluster.store.rows(api.Transfer)) == 1
     assert node_of(cluster, "db") == "a"
 
@@ -861,7 +791,7 @@ def list_moves(cluster) -> list[api.Transfer]:
 
 def test_drain_retries_an_early_failure_after_a_minute(cluster) -> None:
     cluster.request(transfers.cancel(cluster.store, begin(cluster, "move"), "user"))
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     answer(cluster, *list_steps(cluster)["fetch_images"], error="no such image")
     skip_hours(cluster, 59 / HOUR_S)
     assert not list_steps(cluster)
@@ -873,7 +803,7 @@ def test_drain_retries_an_early_failure_after_a_minute(cluster) -> None:
 def test_data_follows_one_drain_after_another(cluster) -> None:
     cluster.set_availability("c", DRAIN)
     for node, other in ("ab", "ba", "ab"):
-        drain(cluster, node)
+        drain_with_volumes(cluster, node)
         work(cluster)
         assert node_of(cluster, "db") == other
         end_drain(cluster, node)
@@ -887,20 +817,20 @@ def end_drain(cluster, node: str) -> None:
 
 def test_move_ends_with_its_drain(cluster) -> None:
     begin(cluster, "backup")
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     end_drain(cluster, "a")
     assert [row.error for row in list_moves(cluster)] == ["The drain of a has ended."]
 
 
 def test_drain_waits_for_its_node_and_survives_the_leader(cluster) -> None:
     cluster.say_goodbye("a")
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     assert not list_moves(cluster)
     end_drain(cluster, "a")
     cluster.revive("a")
     remove(cluster, "db")
     cluster.slow = True
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     cluster.fail_over()
     cluster.obey()
     assert list_moves(cluster)
@@ -910,12 +840,12 @@ def test_drain_leaves_folders_and_global_services_data(cluster) -> None:
     cluster.create_service("agent", with_volume(cluster, "logs", replicas=None))
     cluster.unnamed_data["files"] = ["/srv"]
     start(cluster, "files", with_volume(cluster, "/srv", placement=on("b")))
-    drain(cluster, "b")
+    drain_with_volumes(cluster, "b")
     assert not list_moves(cluster)
 
 
 def test_node_is_removed_while_its_drain_waits_to_retry(cluster) -> None:
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     answer(cluster, *list_steps(cluster)["fetch_images"], error="no such image")
     cluster.remove_node("a")
     skip_hours(cluster, 0.5)
@@ -957,7 +887,7 @@ def list_drained(cluster) -> list[str]:
 def test_drain_moves_a_volume_that_is_wanted_again(cluster) -> None:
     add_rows(cluster, record("old", "b", abandoned=True), record("/srv", "b", adopted=True))
     have(cluster, "b", "old")
-    drain(cluster, "b")
+    drain_with_volumes(cluster, "b")
     assert not cluster.store.rows(api.Transfer)
     choose(cluster, UNDO, "b", volume="old")
     assert list_drained(cluster) == ["b"]
@@ -965,22 +895,22 @@ def test_drain_moves_a_volume_that_is_wanted_again(cluster) -> None:
 
 def test_drain_takes_over_from_a_cancelled_move(cluster) -> None:
     key = begin(cluster, "move")
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     cluster.request(transfers.cancel(cluster.store, key, "user"))
     assert list_drained(cluster) == ["a"]
 
 
 def test_drain_doesnt_wait_for_other_nodes_transfers(cluster) -> None:
     add_rows(cluster, record("own", "b"), record("own", "c", slot=2))
-    drain(cluster, "b")
+    drain_with_volumes(cluster, "b")
     answer(cluster, *next(iter(list_steps(cluster).values())), error="no space left")
     begin(cluster, "restore", found=[FOREIGN])  # The manager c opens the repository.
-    drain(cluster, "c")
+    drain_with_volumes(cluster, "c")
     assert list_drained(cluster) == ["c"]
 
 
 def test_drain_retries_when_the_clock_is_set_back(cluster) -> None:
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     answer(cluster, *list_steps(cluster)["fetch_images"], error="no space left")
     assert not list_drained(cluster)
     skip_hours(cluster, -1)

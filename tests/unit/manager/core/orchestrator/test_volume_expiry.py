@@ -16,8 +16,8 @@ from tests.support.cores.placement import (
     start,
     with_volume,
 )
+from tests.support.cores.transfers import answer, begin, skip_hours
 from tests.support.cores.volume_records import add_rows, record
-from tests.unit.manager.core.orchestrator.test_transfers import answer, begin, skip_hours
 
 WEEK_HOURS = 7 * 24
 

@@ -13,13 +13,7 @@ from tests.support.cores.placement import (
     stop_and_start,
     with_volume,
 )
-from tests.unit.manager.core.orchestrator.test_transfers import (
-    answer,
-    begin,
-    drain,
-    list_steps,
-    work,
-)
+from tests.support.cores.transfers import answer, begin, drain_with_volumes, list_steps, work
 
 PAUSED = api.NodeSpec(availability=api.NODE_AVAILABILITY_PAUSE)
 
@@ -39,7 +33,7 @@ def fail_move(cluster, action: str) -> None:
 def test_task_restarts_while_a_drain_has_yet_to_move_it(cluster, source: str, node: str) -> None:
     cluster.unnamed_data["db"] = ["/srv/db"]
     start(cluster, "db", with_volume(cluster, source))
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     stop_and_start(cluster, "db")
     assert cluster.spread("db") == {node: 1}
     assert "a" not in spread_of(cluster, "agent", with_volume(cluster, source, replicas=None))
@@ -50,7 +44,7 @@ def test_task_restarts_while_a_drain_has_yet_to_move_it(cluster, source: str, no
 
 def test_draining_node_takes_no_task_without_data_there(cluster) -> None:
     start(cluster, "reader", mounting(cluster, "data:ro", placement=on("a")))
-    drain(cluster, "a")
+    drain_with_volumes(cluster, "a")
     assert "a" not in spread_of(cluster, "db", mounting(cluster, "data", "wal"))
     assert not cluster.failures
 
@@ -61,8 +55,16 @@ def test_draining_node_takes_no_task_without_data_there(cluster) -> None:
         ("install", PAUSED, "a"),
         ("fetch_images", PAUSED, ""),
         ("install", api.NodeSpec(availability=DRAIN), ""),
-        ("install", api.NodeSpec(availability=DRAIN, drain={"max_unavailable": 1}), "a"),
-        ("install", api.NodeSpec(availability=DRAIN, drain={"stop_stateful": True}), ""),
+        (
+            "install",
+            api.NodeSpec(availability=DRAIN, drain_with_volumes={"max_unavailable": 1}),
+            "a",
+        ),
+        (
+            "install",
+            api.NodeSpec(availability=DRAIN, drain_with_volumes={"stop_stateful": True}),
+            "",
+        ),
     ],
 )
 def test_failed_move_returns_only_tasks_that_would_run(cluster, action, spec, node) -> None:

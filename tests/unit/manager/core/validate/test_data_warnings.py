@@ -6,16 +6,14 @@ from swarm import api
 from swarm.manager.core.validate import service
 from swarm.model.project_files import sent_file_name
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
-from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
 from tests.support.cores.placement import have, labelled
-from tests.unit.manager.core.orchestrator.test_transfers import add_target
-from tests.unit.manager.core.validate.test_visible_data import running
-from tests.unit.manager.core.validate.test_volume_writers import as_job
+from tests.support.cores.transfers import add_target
 
 
 @pytest.mark.parametrize("field", ["abandoned", "adopted"])
 def test_removal_omits_a_volume_that_a_user_decided_on(field) -> None:
-    cluster = running()
+    cluster = cluster_with_rows()
     cluster.deploy(db(replicas=0))
     cluster.change_records(lambda row: setattr(row, field, True))
     assert cluster.down() == ""
@@ -32,7 +30,7 @@ def test_removal_omits_a_volume_that_a_user_decided_on(field) -> None:
     ],
 )
 def test_namesake_is_told_what_it_inherits(replicas, spec, lineage, warnings) -> None:
-    cluster = running(replicas=replicas)
+    cluster = cluster_with_rows(replicas=replicas)
     cluster.down()
     have(cluster, "a", "found")
     cluster.change_records(lambda row: setattr(row, "lineage", lineage))
@@ -50,7 +48,7 @@ def test_only_a_stack_is_told_of_a_missing_volume() -> None:
 
 
 def test_gap_in_the_backups_is_mentioned_once() -> None:
-    cluster, spec = running("/srv:/x"), labelled(db("/srv:/x"), BACKUP.label, "offsite")
+    cluster, spec = cluster_with_rows("/srv:/x"), labelled(db("/srv:/x"), BACKUP.label, "offsite")
     assert "/srv, which isn't backed up" in cluster.deploy(spec)
     labelled(spec, BACKUP_SCHEDULE.label, "manual")
     assert cluster.deploy(spec) == "Service g_db is no longer backed up on a schedule."

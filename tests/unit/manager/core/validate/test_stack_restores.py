@@ -14,9 +14,8 @@ from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.placement import labelled, lose
+from tests.support.cores.transfers import RESTORE, add_target, backup_status, store_with_targets
 from tests.support.cores.volume_records import record, with_rows
-from tests.unit.manager.core.orchestrator.test_transfers import add_target
-from tests.unit.manager.core.validate.test_transfer_requests import RESTORE, deploy, status
 
 
 @pytest.fixture
@@ -40,7 +39,7 @@ def part(at_ns=5, volumes=("g_data",), series="own", hostname="a", **fields) -> 
 
 def saved(last: api.VolumeBackup, node: str = "a", **fields) -> api.VolumeRecord:
     """Return the record of g_data with this latest backup."""
-    return record("g_data", node, backup=status(last, repository="g_db", **fields))
+    return record("g_data", node, backup=backup_status(last, repository="g_db", **fields))
 
 
 def restore(view, *parts: api.VolumeBackup, of_web=(), **fields):
@@ -54,7 +53,7 @@ def back_up(view, stack: str = "g"):
 
 
 def test_backup_needs_data_a_turn_and_few_enough_parts(monkeypatch) -> None:
-    view = deploy(db("g_data:/d", replicas=2))
+    view = store_with_targets(db("g_data:/d", replicas=2))
     with pytest.raises(InvalidRequest, match="No service of stack typo"):
         back_up(view, "typo")
     monkeypatch.setattr(stack_backups, "SET_PARTS_MAX", 2)
@@ -68,7 +67,7 @@ def test_backup_needs_data_a_turn_and_few_enough_parts(monkeypatch) -> None:
 
 def test_backups_are_looked_for_only_where_they_can_be() -> None:
     excluded = labelled(db("g_tmp:/d", name="g_tmp"), BACKUP.label, "none")
-    view = deploy(db("g_data:/d"), excluded, db(name="g_web", replicas=0))
+    view = store_with_targets(db("g_data:/d"), excluded, db(name="g_web", replicas=0))
     assert find_origins(view, "g", "") == [("offsite", "g_db")]
     assert find_origins(view, "g", "second") == [("second", "g_db")]
     for last, named, target in (
@@ -77,7 +76,7 @@ def test_backups_are_looked_for_only_where_they_can_be() -> None:
         ("gone", "", "offsite"),
     ):
         row = copy_with(view.get(api.VolumeRecord, "g_data@a"))
-        row.backup.CopyFrom(status(part(), repository="g_db", target_name=last))
+        row.backup.CopyFrom(backup_status(part(), repository="g_db", target_name=last))
         assert find_origins(with_rows(view, row), "g", named) == [(target, "g_db")]
     for stack, error in (("", "name"), ("typo", "Deploy the stack first")):
         with pytest.raises(InvalidRequest, match=error):

@@ -9,39 +9,27 @@ from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks import RUN_LABEL
-from tests.support.cores.data_cluster import DataCluster, db
-from tests.support.cores.placement import have, labelled
+from tests.support.cores.data_cluster import db
+from tests.support.cores.placement import labelled
+from tests.support.cores.transfers import (
+    RESTORE,
+    backup_status,
+    store_with_targets,
+)
 from tests.support.cores.volume_records import record, with_rows
-from tests.unit.manager.core.orchestrator.test_transfers import add_target
 
-BACKUP_KIND, RESTORE = api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_RESTORE
 FORMER = "f" * 64
-
-
-def deploy(*specs: api.ServiceSpec):
-    """Return the store of a cluster with these services and two targets."""
-    cluster = DataCluster()
-    cluster.unnamed_data["g_db"] = ["/srv"]
-    add_target(cluster, "s3:host/bucket", is_default=True)
-    add_target(cluster, "s3:host/other", "second")
-    have(cluster, "b", "found")
-    cluster.deploy(*specs)
-    return cluster.store
 
 
 @pytest.fixture(scope="module")
 def view():
     database = labelled(db("rows:/d", "wal:/w", "/srv:/s"), BACKUP_FOLDERS.label, "/srv")
     stopped = db("new:/d", "log:/x", name="g_stopped", replicas=0)
-    return deploy(labelled(database, BACKUP.label, "second"), stopped)
+    return store_with_targets(labelled(database, BACKUP.label, "second"), stopped)
 
 
 def backup(key: str, *volumes: str, series: str = "own", at_ns: int = 5) -> api.VolumeBackup:
     return api.VolumeBackup(id=key, volumes=volumes or ["data"], series=series, taken_at_ns=at_ns)
-
-
-def status(last: api.VolumeBackup, **fields) -> api.BackupStatus:
-    return api.BackupStatus(**{"target_name": "second", "repository": "old", "last": last} | fields)
 
 
 def back_up(view, volume: str = "data", **fields) -> api.Transfer:
@@ -130,7 +118,7 @@ def test_restore_replaces_the_copy_that_has_the_data(view, volume, rows, node_id
     ],
 )
 def test_backups_are_looked_for_where_they_went(view, volume, origin, place) -> None:
-    view = with_rows(view, record(abandoned=True, backup=status(backup("last"))))
+    view = with_rows(view, record(abandoned=True, backup=backup_status(backup("last"))))
     target, repository = transfers.Subject(view, volume).find_origin(origin)
     assert (target.name, repository) == place
 
@@ -141,7 +129,7 @@ def test_backups_are_looked_for_where_they_went(view, volume, origin, place) -> 
 )
 def test_record_counts_only_for_its_target_and_cluster(view, origin, incarnation, chosen) -> None:
     found = [backup("named"), backup("later", at_ns=6)]
-    view = with_rows(view, record(backup=status(found[0], incarnation=incarnation)))
+    view = with_rows(view, record(backup=backup_status(found[0], incarnation=incarnation)))
     assert restore(view, found=found, origin=origin).backup.id == chosen
 
 
@@ -149,7 +137,9 @@ def test_record_counts_only_for_its_target_and_cluster(view, origin, incarnation
 def test_replica_gets_its_own_backup_without_a_warning(view, other) -> None:
     own, newer = backup("own"), backup("newer", series="sibling", at_ns=9)
     view = with_rows(
-        view, record(backup=status(own)), record("data", "b", other, backup=status(newer))
+        view,
+        record(backup=backup_status(own)),
+        record("data", "b", other, backup=backup_status(newer)),
     )
     row = restore(view, found=[own, newer], node="a")
     assert (row.backup.id, row.warning) == ("own", "")
@@ -157,12 +147,12 @@ def test_replica_gets_its_own_backup_without_a_warning(view, other) -> None:
 
 def test_anonymous_volume_gets_no_other_replicas_backup() -> None:
     with pytest.raises(InvalidRequest, match="may be of other replicas"):
-        restore(deploy(db(replicas=2)), "g_db:/d", [backup("x", FORMER)])
+        restore(store_with_targets(db(replicas=2)), "g_db:/d", [backup("x", FORMER)])
 
 
 def test_only_the_volumes_earlier_series_raises_a_doubt(view) -> None:
     last = backup("last")
-    own = record(backup=status(last, first_at_ns=5))
+    own = record(backup=backup_status(last, first_at_ns=5))
     view = with_rows(view, own, record(node="b", abandoned=True))
     found = [
         backup("a", at_ns=1),
@@ -178,7 +168,7 @@ def test_only_the_volumes_earlier_series_raises_a_doubt(view) -> None:
 def test_same_path_of_another_service_hides_no_loss(view) -> None:
     found = [backup("lost", "/srv", series="lost", at_ns=1), backup("empty", "/srv")]
     own = copy_with(view.get(api.VolumeRecord, "/srv@a"))
-    own.backup.CopyFrom(status(found[1], first_at_ns=5))
+    own.backup.CopyFrom(backup_status(found[1], first_at_ns=5))
     with pytest.raises(InvalidRequest, match="has started empty"):
         restore(with_rows(view, own, record("/srv", "b", "unrelated")), "/srv", found)
     with pytest.raises(InvalidRequest, match="may be of other replicas"):
@@ -186,7 +176,7 @@ def test_same_path_of_another_service_hides_no_loss(view) -> None:
 
 
 def test_only_anonymous_volume_takes_that_of_the_backup() -> None:
-    view = deploy(db("rows:/r"))
+    view = store_with_targets(db("rows:/r"))
     name = full_name(view, "g_db:/d")
     for volume in ("rows", name):
         row = restore(view, volume, [backup("x", "rows", FORMER)])
@@ -198,7 +188,7 @@ def test_only_anonymous_volume_takes_that_of_the_backup() -> None:
 
 
 def test_one_of_two_anonymous_volumes_needs_its_own_name() -> None:
-    view = deploy(db("/x"))
+    view = store_with_targets(db("/x"))
     name = full_name(view, "g_db:/d")
     assert restore(view, name).sources == [name]
     with pytest.raises(InvalidRequest, match="no backup"):
@@ -223,7 +213,7 @@ def test_kept_volumes_return_together_except_as_a_copy(view, volume, as_name, so
 
 
 def test_only_a_container_is_told_what_a_move_leaves() -> None:
-    view = deploy(db("rows:/d"), labelled(db("data:/d", name="g_run"), RUN_LABEL))
+    view = store_with_targets(db("rows:/d"), labelled(db("data:/d", name="g_run"), RUN_LABEL))
     assert move(view, "rows").warning == ""
     assert "g_run takes along only" in move(view, "data").warning
 

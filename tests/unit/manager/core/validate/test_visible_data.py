@@ -13,19 +13,10 @@ from swarm.manager.core.validate.visible_data import judge_rename
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.model.messages import copy_with
 from swarm.model.settings import CANARY, MULTI_WRITER, SHARED_VOLUMES
-from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db
 from tests.support.cores.placement import have, labelled
 from tests.support.cores.small_cluster import SECOND
 from tests.support.cores.volume_records import add_rows, change_record, record
-
-
-def running(*mounts: str, replicas: int | None = 1) -> DataCluster:
-    cluster = DataCluster()
-    cluster.unnamed_data["g_db"] = ["/srv"]
-    cluster.deploy(db(*mounts, replicas=replicas))
-    for rows in cluster.disks.values():
-        rows.append("row")
-    return cluster
 
 
 @pytest.mark.parametrize(
@@ -50,7 +41,7 @@ def running(*mounts: str, replicas: int | None = 1) -> DataCluster:
     ],
 )
 def test_hiding_data_is_refused_until_it_is_given_up(before, after) -> None:
-    cluster = running(*before.split())
+    cluster = cluster_with_rows(*before.split())
     with pytest.raises(InvalidRequest, match="none of its data") as refusal:
         cluster.deploy(db(*after.split()))
     for name in re.findall(
@@ -83,7 +74,7 @@ def test_hiding_data_is_refused_until_it_is_given_up(before, after) -> None:
     ],
 )
 def test_change_that_keeps_the_data_in_place_passes(before, after, is_removed) -> None:
-    cluster = running(*before.split())
+    cluster = cluster_with_rows(*before.split())
     if is_removed:
         cluster.down()
     assert "no longer" not in cluster.deploy(db(*after.split()))
@@ -93,7 +84,7 @@ def test_change_that_keeps_the_data_in_place_passes(before, after, is_removed) -
 @pytest.mark.parametrize("replicas", [1, None])
 @pytest.mark.parametrize(("before", "name"), [("", "g_db:/d"), ("old:/d", "old")])
 def test_removing_the_stack_first_is_no_way_around(before, name, replicas) -> None:
-    cluster = running(*before.split(), replicas=replicas)
+    cluster = cluster_with_rows(*before.split(), replicas=replicas)
     cluster.down()
     with pytest.raises(InvalidRequest, match=f"`swarmctl volume create --from {name} data`"):
         cluster.deploy(db("data:/d", replicas=replicas))
@@ -114,7 +105,7 @@ def test_plan_refuses_to_hide_a_volume_of_0_2_0(replicas) -> None:
 
 
 def test_mount_cannot_be_dropped_between_down_and_up() -> None:
-    cluster = running("data:/x")
+    cluster = cluster_with_rows("data:/x")
     cluster.down()
     with pytest.raises(InvalidRequest, match="Keep that mount"):
         cluster.deploy(db())
@@ -125,7 +116,7 @@ def test_mount_cannot_be_dropped_between_down_and_up() -> None:
 
 
 def test_consent_covers_only_the_next_change() -> None:
-    cluster = running("data:/d")
+    cluster = cluster_with_rows("data:/d")
     cluster.choose("data", service="g_db")
     cluster.deploy(db("data:/d", "log:/x"))
     with pytest.raises(InvalidRequest):
@@ -133,7 +124,7 @@ def test_consent_covers_only_the_next_change() -> None:
 
 
 def test_consent_does_not_return_with_the_old_spec() -> None:
-    cluster = running("data:/d")
+    cluster = cluster_with_rows("data:/d")
     cluster.choose("data", service="g_db")
     cluster.deploy(db("other:/d"))
     cluster.deploy(db("data:/d"))
@@ -151,7 +142,7 @@ def test_recreated_service_is_warned_once_of_other_data() -> None:
 
 
 def test_no_replica_is_added_while_a_new_mount_waits() -> None:
-    cluster = running(replicas=2)
+    cluster = cluster_with_rows(replicas=2)
     two, three = (db("data{{.Task.Slot}}:/d", replicas=count) for count in (2, 3))
     for spec, name in ((two, "g_db:/d"), (three, "g_db.2:/d")):
         spec.annotations.labels[CANARY.label] = "1"
@@ -164,13 +155,13 @@ def test_no_replica_is_added_while_a_new_mount_waits() -> None:
 
 
 def test_replica_is_added_with_a_mount_that_does_not_wait() -> None:
-    cluster = running()
+    cluster = cluster_with_rows()
     cluster.choose("g_db:/d", service="g_db")
     cluster.deploy(db("data{{.Task.Slot}}:/d", replicas=2))
 
 
 def test_stopped_service_starts_only_on_its_new_mount() -> None:
-    cluster, spec = running(), db("data:/d", replicas=2)
+    cluster, spec = cluster_with_rows(), db("data:/d", replicas=2)
     spec.annotations.labels[CANARY.label] = "1"
     cluster.deploy(db(replicas=0))
     cluster.choose("g_db:/d", service="g_db")
@@ -179,7 +170,7 @@ def test_stopped_service_starts_only_on_its_new_mount() -> None:
 
 
 def test_failed_canary_stays_with_its_new_volume() -> None:
-    cluster, spec = running("data:/d", replicas=2), db(replicas=2)
+    cluster, spec = cluster_with_rows("data:/d", replicas=2), db(replicas=2)
     spec.annotations.labels[CANARY.label] = "1"
     cluster.choose("data", service="g_db")
     cluster.deploy(spec)
@@ -205,7 +196,7 @@ def test_copy_that_may_differ_gets_a_warning(event) -> None:
 
 
 def test_rollback_returns_to_other_data_but_not_to_older_data() -> None:
-    cluster = running()
+    cluster = cluster_with_rows()
     cluster.choose("g_db:/d", service="g_db")
     cluster.deploy(db("data:/d"))
     assert "no longer has the volume data at /d" in cluster.roll_back_to(1)
@@ -222,7 +213,7 @@ def test_rollback_returns_to_other_data_but_not_to_older_data() -> None:
 
 @pytest.mark.parametrize("mount", ["data:/d", "/srv:/d"])
 def test_renamed_service_needs_prune(mount) -> None:
-    cluster, renamed = running(mount), db(mount, name="g_pg")
+    cluster, renamed = cluster_with_rows(mount), db(mount, name="g_pg")
     renamed.task.container.image = "db:2"
     with pytest.raises(InvalidRequest, match=r"beside g_db.*--prune"):
         cluster.deploy(renamed)
@@ -232,7 +223,7 @@ def test_renamed_service_needs_prune(mount) -> None:
 @pytest.mark.parametrize("prune", [False, True])
 @pytest.mark.parametrize("mount", ["", "/d", "empty:/d"])
 def test_rename_must_not_lose_an_anonymous_volume(mount, prune) -> None:
-    cluster, renamed = running(), db(*mount.split(), name="g_pg")
+    cluster, renamed = cluster_with_rows(), db(*mount.split(), name="g_pg")
     cluster.down()
     cluster.deploy(db())
     with pytest.raises(InvalidRequest, match=r"renamed to g_pg.*--from g_db:/d"):
@@ -242,7 +233,7 @@ def test_rename_must_not_lose_an_anonymous_volume(mount, prune) -> None:
 
 
 def test_rename_passes_with_a_copy_or_another_program() -> None:
-    cluster, other = running(), db(name="g_cache")
+    cluster, other = cluster_with_rows(), db(name="g_cache")
     other.task.container.image = "redis"
     cluster.deploy(other)
     cluster.change_node("a", lambda node: node.description.volumes.add(name="copy"))
@@ -250,7 +241,7 @@ def test_rename_passes_with_a_copy_or_another_program() -> None:
 
 
 def test_services_may_share_a_volume_on_purpose() -> None:
-    cluster, labelled = running("data:/d"), db("data:/d", name="g_c")
+    cluster, labelled = cluster_with_rows("data:/d"), db("data:/d", name="g_c")
     cluster.deploy(db("data:/d"), db("data:/d", name="g_a"))
     cluster.deploy(db("data:/d", name="g_b"), unselected_services=["db", "a"])
     labelled.annotations.labels[MULTI_WRITER.label] = "true"
@@ -267,7 +258,7 @@ def test_rollback_names_the_older_secret() -> None:
 
 
 def test_global_service_needs_the_data_on_each_node() -> None:
-    cluster = running(replicas=None)
+    cluster = cluster_with_rows(replicas=None)
     cluster.change_node("a", lambda node: node.description.volumes.add(name="data"))
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("data:/d", replicas=None))
@@ -292,7 +283,7 @@ def test_global_service_keeps_a_volume_that_it_has_found() -> None:
 
 
 def test_alias_gives_up_global_volumes_of_different_names() -> None:
-    cluster = running(replicas=None)
+    cluster = cluster_with_rows(replicas=None)
     row = next(iter(cluster.store.rows(api.VolumeRecord)))
     cluster.propose(lambda draft: draft.create(copy_with(row, id="x@c", name="x", node_id="c")))
     with pytest.raises(InvalidRequest, match="2 volumes match"):
@@ -303,7 +294,7 @@ def test_alias_gives_up_global_volumes_of_different_names() -> None:
 
 @pytest.mark.parametrize("before", ["old:/d", "/srv:/d"])
 def test_path_is_learned_from_a_running_task(before) -> None:
-    cluster = running(before)
+    cluster = cluster_with_rows(before)
     cluster.change_records(lambda row: row.writers[0].ClearField("target"))
     cluster.fail_over()
     cluster.pass_time(1)
@@ -324,7 +315,7 @@ def test_consent_can_be_withdrawn_and_is_for_one_service() -> None:
 
 
 def test_consent_of_a_stopped_service_covers_one_change() -> None:
-    cluster = running("data:/d")
+    cluster = cluster_with_rows("data:/d")
     cluster.choose("data", service="g_db")
     cluster.deploy(db("data:/d", "log:/x", replicas=0))
     with pytest.raises(InvalidRequest, match="none of its data"):
@@ -333,14 +324,14 @@ def test_consent_of_a_stopped_service_covers_one_change() -> None:
 
 @pytest.mark.parametrize("fields", [{"abandoned": True}, {"created": False}, {"writer": ""}])
 def test_volume_without_files_is_no_replacement(fields) -> None:
-    cluster = running("old:/d")
+    cluster = cluster_with_rows("old:/d")
     add_rows(cluster, record(**{"node": "removed", "writer": "other"} | fields))
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("data:/d"))
 
 
 def test_chosen_volume_is_guarded_until_it_is_abandoned() -> None:
-    cluster = running("data:/d")
+    cluster = cluster_with_rows("data:/d")
     cluster.down()
     have(cluster, "a")
     change_record(cluster, "data", created=False)
@@ -351,31 +342,31 @@ def test_chosen_volume_is_guarded_until_it_is_abandoned() -> None:
 
 
 def test_mount_of_shared_storage_can_be_dropped() -> None:
-    cluster = running("/srv:/d")
+    cluster = cluster_with_rows("/srv:/d")
     cluster.deploy(labelled(db("/srv:/d"), SHARED_VOLUMES.label, "/srv"))
     cluster.deploy(db())
 
 
 def test_unrelated_data_is_not_taken_for_an_older_copy() -> None:
-    cluster = running("old:/d")
+    cluster = cluster_with_rows("old:/d")
     change_record(cluster, "old", lineage="db", written_at_ns=cluster.now_ns)
     add_rows(cluster, record(writer="", adopted=True, lineage="other"))
     assert "no longer has the volume old" in cluster.deploy(db("data:/d"))
 
 
 def test_filled_or_read_only_volume_may_cover_a_part() -> None:
-    cluster, spec = running("data:/d"), db("conf:/d/conf", "filled:/d/part", "data:/d")
+    cluster, spec = cluster_with_rows("data:/d"), db("conf:/d/conf", "filled:/d/part", "data:/d")
     spec.task.container.mounts[0].read_only = True
     have(cluster, "b", "filled")
     assert "no longer" not in cluster.deploy(spec)
 
 
 def test_new_volume_may_cover_a_part_that_was_covered() -> None:
-    running("data:/d", "/etc/db:/d/conf").deploy(db("data:/d", "conf:/d/conf"))
+    cluster_with_rows("data:/d", "/etc/db:/d/conf").deploy(db("data:/d", "conf:/d/conf"))
 
 
 def test_new_volume_above_an_images_volume_is_refused() -> None:
-    cluster = running("data:/var/lib")
+    cluster = cluster_with_rows("data:/var/lib")
     change_record(cluster, full_name(cluster.store, "g_db:/d"), target="/var/lib/db/files")
     with pytest.raises(InvalidRequest, match="g_db:/var/lib/db/files"):
         cluster.deploy(db("data:/var/lib", "new:/var/lib/db"))
@@ -383,20 +374,20 @@ def test_new_volume_above_an_images_volume_is_refused() -> None:
 
 
 def test_mount_above_an_anonymous_volume_can_be_dropped() -> None:
-    cluster = running("/etc/db:/x")
+    cluster = cluster_with_rows("/etc/db:/x")
     change_record(cluster, full_name(cluster.store, "g_db:/d"), target="/x/declared")
     cluster.deploy(db())
 
 
 def test_volume_that_nobody_inherits_is_guarded_too() -> None:
-    cluster = running()
+    cluster = cluster_with_rows()
     change_record(cluster, full_name(cluster.store, "g_db:/d"), is_temporary=True)
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("data:/d"))
 
 
 def test_namesakes_volume_in_another_stack_is_no_way_back() -> None:
-    cluster = running("data:/d")
+    cluster = cluster_with_rows("data:/d")
     other = record("f" * 64, service_id="gone", service_name="g_db", stack="other", target="/d")
     add_rows(cluster, copy_with(other, slot=1))
     with pytest.raises(InvalidRequest, match="none of its data"):
@@ -404,21 +395,21 @@ def test_namesakes_volume_in_another_stack_is_no_way_back() -> None:
 
 
 def test_filled_volume_above_the_path_is_no_replacement() -> None:
-    cluster = running("data:/x/y")
+    cluster = cluster_with_rows("data:/x/y")
     have(cluster, "a", "filled")
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("filled:/x"))
 
 
 def test_service_returns_to_its_anonymous_volume() -> None:
-    cluster = running("/x/y")
+    cluster = cluster_with_rows("/x/y")
     cluster.choose("g_db:/x/y", service="g_db")
     cluster.deploy(db("data:/x/y"))
     assert "no longer has the volume data" in cluster.deploy(db("/x/y"))
 
 
 def test_anonymous_volume_is_guarded_under_its_full_name() -> None:
-    cluster = running("/d")
+    cluster = cluster_with_rows("/d")
     assert cluster.deploy(db(f"{full_name(cluster.store, 'g_db:/d')}:/d")) == ""
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db("new:/d"))
@@ -461,13 +452,13 @@ def test_job_is_guarded_until_it_is_removed() -> None:
     ],
 )
 def test_refusal_suggests_a_copy_only_if_it_would_work(before, after, remedy) -> None:
-    cluster = running(*re.findall(r"\S.*?:\S+", before))
+    cluster = cluster_with_rows(*re.findall(r"\S.*?:\S+", before))
     with pytest.raises(InvalidRequest, match=remedy):
         cluster.deploy(db(*after.split()))
 
 
 def test_inner_volume_can_be_removed_between_down_and_up() -> None:
-    cluster = running("data:/d", "cache:/d/cache")
+    cluster = cluster_with_rows("data:/d", "cache:/d/cache")
     cluster.down()
     cluster.propose(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, "cache@a"))
     cluster.deploy(db("data:/d", "cache:/d/cache"))
@@ -475,7 +466,7 @@ def test_inner_volume_can_be_removed_between_down_and_up() -> None:
 
 
 def test_older_volume_at_the_path_doesnt_excuse_a_rename() -> None:
-    cluster = running()
+    cluster = cluster_with_rows()
     older = record("5e" * 32, service_id="removed", service_name="g_db", target="/d")
     add_rows(cluster, copy_with(older, slot=1))
     old = cluster.store.service_by_name("g_db")
@@ -494,7 +485,7 @@ def test_older_volume_at_the_path_doesnt_excuse_a_rename() -> None:
     ],
 )
 def test_no_part_is_hidden_between_down_and_up(before, after, name) -> None:
-    cluster = running(*before.split())
+    cluster = cluster_with_rows(*before.split())
     cluster.down()
     with pytest.raises(InvalidRequest, match="none of its data"):
         cluster.deploy(db(*after.split()))

@@ -7,11 +7,10 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import volumes
 from swarm.manager.core.validate.copy_sources import find_source
 from swarm.manager.core.volumes.records import get_record
-from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db
 from tests.support.cores.placement import have, lose
+from tests.support.cores.transfers import add_target, begin, work
 from tests.support.cores.volume_records import change_record, record, with_rows
-from tests.unit.manager.core.orchestrator.test_transfers import add_target, begin, work
-from tests.unit.manager.core.validate.test_visible_data import running
 
 
 @pytest.fixture(scope="module")
@@ -81,7 +80,7 @@ def test_node_cannot_claim_that_a_volume_has_a_backup(cluster) -> None:
 
 
 def test_volume_is_kept_until_it_has_moved_away() -> None:
-    cluster = running("data:/d")
+    cluster = cluster_with_rows("data:/d")
     cluster.down()
     begin(cluster, "move")
     assert (show(cluster.store).status, show(cluster.store).alias) == ("move in progress", "")
@@ -92,7 +91,7 @@ def test_volume_is_kept_until_it_has_moved_away() -> None:
 
 
 def test_inherited_volume_is_in_use_until_it_is_replaced() -> None:
-    cluster = running()
+    cluster = cluster_with_rows()
     cluster.down()
     cluster.deploy(db())
     name, _ = find_source(cluster.store, "g_db:/d")
@@ -109,7 +108,7 @@ def test_inherited_volume_is_in_use_until_it_is_replaced() -> None:
 
 
 def test_removed_volume_keeps_its_record_for_a_new_task() -> None:
-    cluster, removed = running("data:/d"), [api.VolumeRemoval(name="data", node_id="a")]
+    cluster, removed = cluster_with_rows("data:/d"), [api.VolumeRemoval(name="data", node_id="a")]
     (change,) = volumes.forget(cluster.store, removed, "ann").changes
     assert change.replace.volume_record.writers
     assert not change.replace.volume_record.created

@@ -9,14 +9,8 @@ from swarm.manager.core.validate.service import find_warnings
 from swarm.model.autoscaling import most_replicas
 from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.stacks import RUN_LABEL
-from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
 from tests.support.cores.placement import labelled
-from tests.unit.manager.core.validate.test_visible_data import running
-
-
-def as_job(spec: api.ServiceSpec, count: int = 1) -> api.ServiceSpec:
-    spec.replicated_job.max_concurrent = spec.replicated_job.total_completions = count
-    return spec
 
 
 def warn(cluster, spec: api.ServiceSpec) -> str:
@@ -71,7 +65,7 @@ def test_automatic_rollback_keeps_a_single_writer(labels, replicas) -> None:
 
 @pytest.mark.parametrize("target", [{"service": "g_db"}, {"stack": "g"}])
 def test_aborted_canary_keeps_a_single_writer(target) -> None:
-    cluster = running("data:/d", replicas=2)
+    cluster = cluster_with_rows("data:/d", replicas=2)
     for replicas in (2, 1):
         cluster.deploy(labelled(with_new_image(replicas), CANARY.label, "1"))
     request = api.EndCanariesRequest(**target)
@@ -107,7 +101,7 @@ def test_replicas_with_their_own_volumes_get_no_warning(spec) -> None:
 
 
 def test_one_writer_scales_once_it_has_a_node_to_itself() -> None:
-    cluster, spec = running("data:/d"), on_own_nodes(db("data:/d", replicas=5))
+    cluster, spec = cluster_with_rows("data:/d"), on_own_nodes(db("data:/d", replicas=5))
     with pytest.raises(InvalidRequest, match="in an earlier update"):
         cluster.deploy(spec)
     cluster.deploy(on_own_nodes(db("data:/d")))
@@ -117,7 +111,7 @@ def test_one_writer_scales_once_it_has_a_node_to_itself() -> None:
 
 
 def test_limit_of_an_unfinished_update_allows_no_scaling() -> None:
-    cluster, spec = running("data:/d"), on_own_nodes(with_new_image(1))
+    cluster, spec = cluster_with_rows("data:/d"), on_own_nodes(with_new_image(1))
     spec.update.monitor_ns = 10**11
     cluster.deploy(spec)
     spec.replicated.replicas = 5
@@ -134,7 +128,9 @@ def test_lifted_limit_cannot_add_a_second_writer() -> None:
 
 
 def test_folder_on_shared_storage_may_get_more_writers() -> None:
-    running("/srv:/d").deploy(labelled(db("/srv:/d", replicas=2), SHARED_VOLUMES.label, "/srv"))
+    cluster_with_rows("/srv:/d").deploy(
+        labelled(db("/srv:/d", replicas=2), SHARED_VOLUMES.label, "/srv")
+    )
 
 
 def test_parallel_job_is_warned_of_its_writers() -> None:
@@ -145,12 +141,12 @@ def test_parallel_job_is_warned_of_its_writers() -> None:
 def test_start_first_is_warned_of_an_anonymous_volume(before, is_warned) -> None:
     spec = db()
     spec.update.order = api.UPDATE_ORDER_START_FIRST
-    assert ("start-first" in warn(running(before), spec)) == is_warned
+    assert ("start-first" in warn(cluster_with_rows(before), spec)) == is_warned
 
 
 def test_twin_is_named_only_if_both_write_the_same_files() -> None:
     mounts = "data:/d:one", "log:/x"
-    cluster = running(*mounts)
+    cluster = cluster_with_rows(*mounts)
     for mount in ("data:/d", "data:/d:one/part"):
         assert "same program on volume data" in warn(cluster, db(mount, name="twin"))
     twin = db("data:/r:one", "data:/d:two", "log:/x", name="twin")
@@ -172,7 +168,7 @@ def test_twin_is_named_only_if_both_write_the_same_files() -> None:
     ],
 )
 def test_only_a_second_server_on_the_data_needs_prune(spec) -> None:
-    running("data:/d", "/etc/db.conf:/c", "{{.Service.Name}}:/x").deploy(spec)
+    cluster_with_rows("data:/d", "/etc/db.conf:/c", "{{.Service.Name}}:/x").deploy(spec)
 
 
 def test_service_that_never_ran_is_renamed_without_prune() -> None:

@@ -1,0 +1,14 @@
+"""The conformance tests of networks, on oci."""
+
+from tests.support.conformance.networks import (  # noqa: F401
+    test_all_names_answer_by_tcp_udp_and_ping,
+    test_forged_packets_reach_no_task,
+    test_internal_network_reaches_nothing_outside,
+    test_only_tasks_that_share_a_network_reach_each_other,
+    test_own_name_servers_are_asked_from_the_task,
+    test_published_ports_balance_and_keep_client_address,
+    test_stack_gets_its_own_service_on_a_shared_network,
+)
+from tests.support.networks.settings import runs_on
+
+pytestmark = runs_on("oci")

@@ -1,0 +1,176 @@
+"""Networks behave the same on oci, on Docker and on a local cluster."""
+
+import itertools
+import json
+from collections import Counter
+
+import pytest
+
+from tests.support.networks.callers import LookupFailedError
+from tests.support.networks.lab import IMAGE, OUTSIDE_NAME, Lab, deploy
+from tests.support.networks.packets import (
+    assert_refused,
+    build_datagram,
+    open_inbox,
+    send_raw,
+    send_vxlan,
+)
+from tests.support.networks.traffic import (
+    PORTS,
+    Target,
+    list_published,
+    wait_for_kernel_path,
+    wait_until_balanced,
+)
+from tests.support.waiting import until
+
+VXLAN_PORT = 2378
+
+
+@pytest.mark.usefixtures("refusing_machines")
+def test_only_tasks_that_share_a_network_reach_each_other(lab: Lab) -> None:
+    for network in "abc":
+        lab.swarmctl(f"network create -d overlay {network}")
+    # The letters of a service's name are its networks.
+    replicas = {"a": 3, "b": 2, "c": 3, "ab": 1}
+    for name, count in replicas.items():
+        networks = " ".join(f"--network {network}" for network in name)
+        lab.create_service(name, f"--replicas {count} {networks}")
+    tasks = {name: lab.wait_for_tasks(name, count) for name, count in replicas.items()}
+
+    for caller, name in itertools.product(itertools.chain(*tasks.values()), tasks):
+        if caller.address_by_network.keys() & set(name):
+            wait_until_balanced([Target(caller, name)], tasks[name])
+        else:
+            with pytest.raises(LookupFailedError, match="NXDOMAIN"):
+                caller.resolve(name)
+        for task, network in itertools.product(tasks[name], name):
+            address = task.address_by_network[network]
+            if network in caller.address_by_network:
+                assert caller.ask(address) == (task.id, caller.address_by_network[network])
+            else:
+                assert_refused(caller, address)
+                assert_refused(caller, lab.find_virtual_address(name, network))
+
+
+def test_forged_packets_reach_no_task(lab: Lab) -> None:
+    for name in ("victim", "attacker"):
+        lab.swarmctl(f"network create -d overlay {name}")
+        lab.create_service(name, f"--mode global --network {name}")
+    victim, friend, *_ = lab.wait_for_tasks("victim", 5)
+    attackers = lab.wait_for_tasks("attacker", 5)
+    source, address = (task.address_by_network["victim"] for task in (friend, victim))
+    wait_until_balanced([Target(friend, address)], [victim])
+    number = lab.client.nodes.get(victim.node.name).node.number
+    forged, genuine = (build_datagram(source, address, text) for text in (b"forged", b"genuine"))
+
+    with open_inbox(victim) as inbox:
+        for attacker in attackers:
+            send_raw(attacker, address, forged)
+            send_vxlan(attacker, victim.node.address, VXLAN_PORT, number, forged)
+        send_vxlan(lab.outside, victim.node.address, VXLAN_PORT, number, forged)
+
+        # The same packets arrive from senders with the right, which shows that they are valid.
+        send_raw(friend, address, genuine)
+        assert inbox.recv(100) == b"genuine"
+        if friend.node.machine is not victim.node.machine:
+            send_vxlan(friend.node, victim.node.address, VXLAN_PORT, number, genuine)
+            assert inbox.recv(100) == b"genuine"
+
+
+def test_internal_network_reaches_nothing_outside(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.swarmctl("network create -d overlay --internal back")
+    lab.create_service("web", "--network front")
+    lab.create_service("db", "--replicas 2 --network back")
+    (web,), tasks = lab.wait_for_tasks("web", 1), lab.wait_for_tasks("db", 2)
+
+    assert web.ask(OUTSIDE_NAME) == ("outside", web.node.address)
+    wait_until_balanced([Target(task, "db") for task in tasks], tasks)
+    for task in tasks:
+        assert_refused(task, lab.outside.address)
+        assert_refused(task, lab.managers[0].address, 2377)
+        with pytest.raises(LookupFailedError):
+            task.resolve(OUTSIDE_NAME)
+
+
+def describe_server(**settings: object) -> dict[str, object]:
+    """Return a Compose service of the test server that runs on the node n1."""
+    return {
+        "image": IMAGE,
+        "volumes": ["/usr:/usr:ro"],
+        "environment": {"TASK_ID": "{{.Task.ID}}"},
+        "stop_grace_period": "0s",
+        "deploy": {"placement": {"constraints": ["node.hostname == n1"]}},
+        **settings,
+    }
+
+
+def test_stack_gets_its_own_service_on_a_shared_network(lab: Lab) -> None:
+    """All tasks share a node, because Docker's own resolver knows the hostnames there."""
+    lab.swarmctl("network create -d overlay proxy")
+    shared = {"networks": {"proxy": {"external": True}}}
+    shop = {"db": describe_server(networks=["proxy"], hostname="db")}
+    wiki = {"app": describe_server(networks=["default", "proxy"]), "db": describe_server()}
+    deploy(lab, "shop", json.dumps({"services": shop, **shared}))
+
+    printed = deploy(lab, "wiki", json.dumps({"services": wiki, **shared}))
+
+    assert "also belongs to service shop_db on network proxy" in printed
+    (app,), (own,) = lab.wait_for_tasks("wiki_app", 1), lab.wait_for_tasks("wiki_db", 1)
+    assert app.resolve("db") == [lab.find_virtual_address("wiki_db", "wiki_default")]
+    assert app.resolve("db.proxy") == [lab.find_virtual_address("shop_db", "proxy")]
+    hostname = lab.swarmctl("exec wiki_db.1 busybox hostname").strip()
+    assert app.resolve(hostname) == [own.address_by_network["wiki_default"]]
+
+
+def test_own_name_servers_are_asked_from_the_task(lab: Lab) -> None:
+    """The task is on an internal network, so it reaches only the resolver on its own loopback."""
+    lab.swarmctl("network create -d overlay --internal back")
+    lab.create_service("web", f"--network back --dns {lab.outside.address} --dns 127.0.0.1")
+    (task,) = lab.wait_for_tasks("web", 1)
+
+    with task.serving_name("mail.example", "192.0.2.7"):
+        assert until(lambda: task.try_resolving("mail.example")) == ["192.0.2.7"]
+        with pytest.raises(LookupFailedError, match="NXDOMAIN"):
+            task.resolve(OUTSIDE_NAME)
+
+
+def test_published_ports_balance_and_keep_client_address(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", f"--replicas 3 --network front {PORTS}")
+    tasks = lab.wait_for_tasks("web", 3)
+    wait_until_balanced(list_published(lab), tasks)
+    if all(lab.outside.machine is not node.machine for node in lab.nodes):
+        wait_for_kernel_path(lab)
+        wait_until_balanced(list_published(lab), tasks)
+
+    for node, udp in itertools.product(lab.nodes, (False, True)):
+        answers = [lab.outside.ask(node.address, 8080, udp=udp) for _ in range(300)]
+
+        counts = Counter(answer.task_id for answer in answers)
+        assert min(counts[task.id] for task in tasks) >= 60
+        # The proxy serves a local cluster's loopback addresses, and hides the client's address.
+        if not node.address.startswith("127."):
+            assert {answer.client for answer in answers} == {lab.outside.address}
+
+
+def test_all_names_answer_by_tcp_udp_and_ping(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", "--replicas 3 --network name=front,alias=shop")
+    lab.create_service("caller", "--mode global --network front")
+    tasks = lab.wait_for_tasks("web", 3)
+    callers = [*lab.wait_for_tasks("caller", 5), tasks[0]]
+    wait_until_balanced([Target(caller, "web") for caller in callers], tasks)
+    virtual = lab.find_virtual_address("web", "front")
+    addresses = sorted(task.address_by_network["front"] for task in tasks)
+
+    for caller in callers:
+        assert sorted(caller.resolve("tasks.web")) == addresses
+        for name in ("web", "web.front", "shop"):
+            assert caller.resolve(name) == [virtual]
+        for host in ("web", "web.front", "shop", "tasks.web", virtual):
+            for udp in (False, True):
+                assert caller.ask(host, udp=udp).task_id in {task.id for task in tasks}
+            # Inside the container's file system, ping looks the name up with the C library.
+            caller.run(f"chroot {caller.process}/root /bin/busybox ping -c 1 {host}")
