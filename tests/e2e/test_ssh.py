@@ -9,7 +9,7 @@ from tests.support.linux.machines import Machines
 from tests.support.needs import TRANSFERS, needs
 from tests.support.paths import ROOT
 from tests.support.ssh.faults import find_processes
-from tests.support.ssh.site import Site
+from tests.support.ssh.site import SshSite
 
 pytestmark = needs("ssh", "sshd", "python3-venv", "dockerd", "skopeo", "wg", *TRANSFERS)
 
@@ -21,7 +21,7 @@ def test_one_command_makes_a_cluster() -> None:
     with closing(Machines(["n1", "n2", "laptop"])) as machines:
         for machine in machines.all.values():
             machine.path("/etc/ssh/sshd_config.d/packages.conf").write_text(BORROW_PACKAGES)
-        site = Site(machines)
+        site = SshSite(machines)
         # The checkout may be in a home folder that anna can't enter.
         folders = [*ROOT.parents, ROOT, *Path(sys.base_prefix).parents]
         site.laptop.run("chmod", "o+rx", *map(str, folders))

@@ -140,7 +140,7 @@ class Node:
             remove_router(self.identity)
 
 
-class Site:
+class RouterSite:
     """Machines on one switch, with one network and one service that publishes port 8080."""
 
     def __init__(self, stack: AsyncExitStack) -> None:
@@ -254,12 +254,12 @@ class Site:
 
 
 @pytest.fixture
-async def site() -> AsyncIterator[Site]:
+async def site() -> AsyncIterator[RouterSite]:
     async with AsyncExitStack() as stack:
-        yield Site(stack)
+        yield RouterSite(stack)
 
 
-async def test_traffic_crosses_machines_and_keeps_its_sender(site: Site) -> None:
+async def test_traffic_crosses_machines_and_keeps_its_sender(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node(mtu=1400)
     caller, server = await site.start_pair(first, second)
     assert server.take_call(caller, "10.0.1.12") == "10.0.1.11"
@@ -280,7 +280,7 @@ async def test_traffic_crosses_machines_and_keeps_its_sender(site: Site) -> None
     await first.repair()
 
 
-async def test_one_client_port_reaches_a_task_through_two_nodes(site: Site) -> None:
+async def test_one_client_port_reaches_a_task_through_two_nodes(site: RouterSite) -> None:
     nodes = [await site.add_node() for _ in range(3)]
     _, server = await site.start_pair(nodes[0], nodes[2])
     client = site.client.open_socket(socket.SOCK_DGRAM)
@@ -297,7 +297,7 @@ async def test_one_client_port_reaches_a_task_through_two_nodes(site: Site) -> N
     assert not site.client.run(list_flows)
 
 
-async def test_large_datagram_reaches_a_published_port(site: Site) -> None:
+async def test_large_datagram_reaches_a_published_port(site: RouterSite) -> None:
     _, server = await site.start_pair(await site.add_node(), await site.add_node())
     for node in site.nodes:
         client = site.client.open_socket(socket.SOCK_DGRAM)
@@ -306,7 +306,7 @@ async def test_large_datagram_reaches_a_published_port(site: Site) -> None:
         assert client.recv(5000) == bytes(4000)
 
 
-async def test_upload_passes_a_node_with_a_smaller_mtu(site: Site) -> None:
+async def test_upload_passes_a_node_with_a_smaller_mtu(site: RouterSite) -> None:
     first, second = await site.add_node(mtu=1400), await site.add_node()
     _, server = await site.start_pair(first, second)
     # With offloads, several segments travel as one packet, which a veth accepts at any size.
@@ -314,7 +314,7 @@ async def test_upload_passes_a_node_with_a_smaller_mtu(site: Site) -> None:
     assert server.take_call(site.client, first.address, 8080) == CLIENT
 
 
-async def test_documented_firewall_rule_closes_a_published_port(site: Site) -> None:
+async def test_documented_firewall_rule_closes_a_published_port(site: RouterSite) -> None:
     node = await site.add_node()
     node.machine.run("iptables -P FORWARD DROP")
     _, server = await site.start_pair(node, node)
@@ -330,7 +330,7 @@ async def test_documented_firewall_rule_closes_a_published_port(site: Site) -> N
 
 
 @pytest.mark.parametrize("port", [VXLAN_PORT, wireguard_port(VXLAN_PORT)])
-async def test_task_cannot_capture_the_packets_of_a_tunnel(site: Site, port: int) -> None:
+async def test_task_cannot_capture_the_packets_of_a_tunnel(site: RouterSite, port: int) -> None:
     first, second = await site.add_node(), await site.add_node()
     task, _ = await site.start_pair(first, second)
     tunnel = second.machine.open_socket(socket.SOCK_DGRAM, 40000)
@@ -345,13 +345,13 @@ async def test_task_cannot_capture_the_packets_of_a_tunnel(site: Site, port: int
         spy.recv(1)
 
 
-async def test_published_vxlan_port_leaves_the_tunnel_working(site: Site) -> None:
+async def test_published_vxlan_port_leaves_the_tunnel_working(site: RouterSite) -> None:
     site.service.ports.add(protocol=api.PROTOCOL_UDP, published_port=VXLAN_PORT, target_port=80)
     caller, server = await site.start_pair(await site.add_node(), await site.add_node())
     assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
 
 
-async def test_network_is_replaced_by_an_overlapping_one(site: Site) -> None:
+async def test_network_is_replaced_by_an_overlapping_one(site: RouterSite) -> None:
     await site.add_node()
     site.network.spec.encrypted = True
     for subnet in ("10.0.1.0/24", "10.0.0.0/16", "10.0.0.0/24", "10.0.1.0/24", "10.0.1.64/26"):
@@ -361,7 +361,7 @@ async def test_network_is_replaced_by_an_overlapping_one(site: Site) -> None:
         await site.converge()
 
 
-async def test_lost_task_resets_clients_of_all_nodes(site: Site) -> None:
+async def test_lost_task_resets_clients_of_all_nodes(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node()
     _, server = await site.start_pair(first, second)
     clients = {node.address: site.client.open_socket(socket.SOCK_STREAM) for node in site.nodes}
@@ -377,7 +377,7 @@ async def test_lost_task_resets_clients_of_all_nodes(site: Site) -> None:
 @pytest.mark.parametrize("way", ["virtual address", "published port"])
 @pytest.mark.parametrize("is_leaving", [True, False])
 async def test_connection_to_ended_task_reaches_another(
-    site: Site, way: str, is_leaving: bool
+    site: RouterSite, way: str, is_leaving: bool
 ) -> None:
     late, other = await site.add_node(), await site.add_node()
     caller, ended = await site.start_pair(late, other)
@@ -401,7 +401,7 @@ async def test_connection_to_ended_task_reaches_another(
         assert incoming.recv(1) == b"x"
 
 
-async def test_connection_to_last_task_waits_for_the_next(site: Site) -> None:
+async def test_connection_to_last_task_waits_for_the_next(site: RouterSite) -> None:
     late, other = await site.add_node(), await site.add_node()
     spare, _ = await site.start_pair(late, other)
     other.plan.set_leaving(["10.0.1.12"])
@@ -422,13 +422,13 @@ async def test_connection_to_last_task_waits_for_the_next(site: Site) -> None:
         assert incoming.recv(1) == b"x"
 
 
-async def test_traffic_crosses_an_ipv6_underlay(site: Site) -> None:
+async def test_traffic_crosses_an_ipv6_underlay(site: RouterSite) -> None:
     first, second = await site.add_node(ipv6=True), await site.add_node(ipv6=True)
     caller, server = await site.start_pair(first, second)
     assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
 
 
-async def test_routers_share_a_machine_and_leave_nothing(site: Site) -> None:
+async def test_routers_share_a_machine_and_leave_nothing(site: RouterSite) -> None:
     first = await site.add_node()
     second = await site.add_node(beside=first)
     first.machine.run("iptables -P FORWARD DROP")
@@ -450,7 +450,7 @@ async def test_routers_share_a_machine_and_leave_nothing(site: Site) -> None:
     assert not first.names.key_file.exists()
 
 
-async def test_damage_is_reported_and_repaired(site: Site) -> None:
+async def test_damage_is_reported_and_repaired(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node()
     caller, server = await site.start_pair(first, second)
     disturbed = asyncio.Event()
@@ -480,7 +480,7 @@ async def test_damage_is_reported_and_repaired(site: Site) -> None:
     first.machine.run(f"{inside} ip link show vx0")
 
 
-async def test_neighbour_reaches_only_published_ports(site: Site) -> None:
+async def test_neighbour_reaches_only_published_ports(site: RouterSite) -> None:
     node = await site.add_node()
     private = site.add_private_host(node)
     caller, server = await site.start_pair(node, node)
@@ -504,7 +504,7 @@ async def test_neighbour_reaches_only_published_ports(site: Site) -> None:
         assert "iif eth0 blackhole" in node.machine.run("ip rule")
 
 
-async def test_task_cannot_use_up_its_nodes_connections(site: Site) -> None:
+async def test_task_cannot_use_up_its_nodes_connections(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node()
     second.plan.add_grpc_ports([2378])
     task, _ = await site.start_pair(first, second)
@@ -525,7 +525,7 @@ async def test_task_cannot_use_up_its_nodes_connections(site: Site) -> None:
     )
 
 
-async def test_machine_that_was_a_router_stays_one(site: Site) -> None:
+async def test_machine_that_was_a_router_stays_one(site: RouterSite) -> None:
     node = await site.add_node(is_router=True)
     site.add_private_host(node)
     await site.converge()
@@ -534,7 +534,7 @@ async def test_machine_that_was_a_router_stays_one(site: Site) -> None:
     assert site.is_routed(node)
 
 
-async def test_later_program_can_make_the_machine_a_router(site: Site) -> None:
+async def test_later_program_can_make_the_machine_a_router(site: RouterSite) -> None:
     node = await site.add_node()
     site.add_private_host(node)
     await site.converge()
@@ -546,7 +546,7 @@ async def test_later_program_can_make_the_machine_a_router(site: Site) -> None:
     assert site.is_routed(node)
 
 
-async def test_bridge_of_the_machine_keeps_passing_packets(site: Site) -> None:
+async def test_bridge_of_the_machine_keeps_passing_packets(site: RouterSite) -> None:
     node = await site.add_node()
     guest = site.add_private_host(node, "192.0.2.50")
     node.machine.run(
@@ -557,7 +557,7 @@ async def test_bridge_of_the_machine_keeps_passing_packets(site: Site) -> None:
     assert guest.take_call(site.client, "192.0.2.50") == CLIENT
 
 
-async def test_local_clients_are_served_without_an_agent(site: Site) -> None:
+async def test_local_clients_are_served_without_an_agent(site: RouterSite) -> None:
     _, server = await site.start_pair(await site.add_node(), await site.add_node())
     for node in site.nodes:
         await node.router.close()
@@ -571,7 +571,7 @@ async def test_local_clients_are_served_without_an_agent(site: Site) -> None:
         assert own.recv(1) == b"y"
 
 
-async def test_listener_of_the_machine_wins_without_an_agent(site: Site) -> None:
+async def test_listener_of_the_machine_wins_without_an_agent(site: RouterSite) -> None:
     node = await site.add_node()
     _, server = await site.start_pair(node, node)
     await node.router.close()
@@ -587,7 +587,7 @@ async def test_listener_of_the_machine_wins_without_an_agent(site: Site) -> None
 
 
 @pytest.mark.parametrize("address", ["10.0.2.1", "10.0.2.2", "10.0.2.12", "10.0.2.50"])
-async def test_other_network_hides_no_outside_host(site: Site, address: str) -> None:
+async def test_other_network_hides_no_outside_host(site: RouterSite, address: str) -> None:
     """The addresses are the other network's gateway, its service's, its task's and a free one."""
     node = await site.add_node()
     database = site.add_private_host(node, address)
@@ -599,7 +599,7 @@ async def test_other_network_hides_no_outside_host(site: Site, address: str) -> 
     assert database.take_call(caller, address) == "10.0.2.254"
 
 
-async def test_machine_settings_are_repaired_and_named(site: Site) -> None:
+async def test_machine_settings_are_repaired_and_named(site: RouterSite) -> None:
     node = await site.add_node(is_router=True)
     _, server = await site.start_pair(node, node)
     disturbed = asyncio.Event()
@@ -636,7 +636,7 @@ async def test_machine_settings_are_repaired_and_named(site: Site) -> None:
         assert not await node.router.check_machine(), damage
 
 
-async def test_routes_of_all_tables_are_listed_except_ours(site: Site) -> None:
+async def test_routes_of_all_tables_are_listed_except_ours(site: RouterSite) -> None:
     node = await site.add_node()
     node.machine.run(
         f"ip route add default via {CLIENT}; ip route add 0.0.0.0/1 via {CLIENT};"
@@ -646,7 +646,7 @@ async def test_routes_of_all_tables_are_listed_except_ours(site: Site) -> None:
     assert sorted(node.router.machine_routes) == ["10.8.0.0/16", "10.9.0.7/32", "192.0.2.0/24"]
 
 
-async def test_empty_namespace_file_of_a_crash_is_replaced(site: Site) -> None:
+async def test_empty_namespace_file_of_a_crash_is_replaced(site: RouterSite) -> None:
     node = await site.add_node()
     await node.remove()
     (NAMESPACES / node.names.namespace).touch()
@@ -654,7 +654,7 @@ async def test_empty_namespace_file_of_a_crash_is_replaced(site: Site) -> None:
     await node.repair()
 
 
-async def test_taken_vxlan_port_fails_only_the_tunnel(site: Site) -> None:
+async def test_taken_vxlan_port_fails_only_the_tunnel(site: RouterSite) -> None:
     first, _ = await site.add_node(), await site.add_node()
     other_program = first.machine.open_socket(socket.SOCK_DGRAM, VXLAN_PORT)
     with pytest.raises(RouterError, match="already in use"):
@@ -666,7 +666,7 @@ async def test_taken_vxlan_port_fails_only_the_tunnel(site: Site) -> None:
     await site.converge()
 
 
-async def test_forgotten_udp_flow_reaches_the_new_task(site: Site) -> None:
+async def test_forgotten_udp_flow_reaches_the_new_task(site: RouterSite) -> None:
     node = await site.add_node()
     proxy = node.machine.open_socket(socket.SOCK_DGRAM, 8080)
     proxy.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
@@ -701,7 +701,7 @@ async def test_forgotten_udp_flow_reaches_the_new_task(site: Site) -> None:
     expect_datagram_at(server.udp)
 
 
-async def test_late_answer_of_the_proxy_pins_no_client(site: Site) -> None:
+async def test_late_answer_of_the_proxy_pins_no_client(site: RouterSite) -> None:
     node = await site.add_node()
     proxy = node.machine.open_socket(socket.SOCK_DGRAM, 8080)
     proxy.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
@@ -713,7 +713,7 @@ async def test_late_answer_of_the_proxy_pins_no_client(site: Site) -> None:
     assert server.udp.recvfrom(1)[1][0] == CLIENT
 
 
-async def test_peer_of_an_ended_task_reaches_the_next_task(site: Site) -> None:
+async def test_peer_of_an_ended_task_reaches_the_next_task(site: RouterSite) -> None:
     """SIP and WireGuard send from their published port, so the peer's datagrams are answers."""
     node = await site.add_node()
     old, new = await site.start_pair(node, node)
@@ -726,7 +726,7 @@ async def test_peer_of_an_ended_task_reaches_the_next_task(site: Site) -> None:
 
 
 @pytest.mark.parametrize("way", ["virtual address", "direct", "published port", "outwards"])
-async def test_half_closed_connection_is_tracked_for_days(site: Site, way: str) -> None:
+async def test_half_closed_connection_is_tracked_for_days(site: RouterSite, way: str) -> None:
     first, second = await site.add_node(), await site.add_node()
     caller, server = await site.start_pair(first, second)
     outside = site.client.open_socket(socket.SOCK_STREAM, 80)
@@ -754,7 +754,7 @@ async def test_half_closed_connection_is_tracked_for_days(site: Site, way: str) 
     assert min(timeouts) > 24 * 3600
 
 
-async def test_port_range_survives_changes_of_its_ends(site: Site) -> None:
+async def test_port_range_survives_changes_of_its_ends(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node()
     _, server = await site.start_pair(first, second)
     for numbers in (range(50, 150), range(60, 200), range(79, 81), range(1, 81)):
@@ -770,7 +770,7 @@ async def test_port_range_survives_changes_of_its_ends(site: Site) -> None:
         assert server.udp.recv(1) == b"x"
 
 
-async def test_internal_network_ignores_a_route_via_a_task(site: Site) -> None:
+async def test_internal_network_ignores_a_route_via_a_task(site: RouterSite) -> None:
     node = await site.add_node()
     site.network.spec.internal = True
     caller, _ = await site.start_pair(node, node)
@@ -780,7 +780,7 @@ async def test_internal_network_ignores_a_route_via_a_task(site: Site) -> None:
         caller.open_socket(socket.SOCK_STREAM).connect((CLIENT, 80))
 
 
-async def test_leaving_task_counts_only_its_clients_packets(site: Site) -> None:
+async def test_leaving_task_counts_only_its_clients_packets(site: RouterSite) -> None:
     node = await site.add_node()
     caller, server = await site.start_pair(node, node)
 
@@ -800,7 +800,7 @@ async def test_leaving_task_counts_only_its_clients_packets(site: Site) -> None:
 
 
 @needs("wg", "wireguard-go")
-async def test_encrypted_network_survives_loss_of_wireguard(site: Site) -> None:
+async def test_encrypted_network_survives_loss_of_wireguard(site: RouterSite) -> None:
     site.network.spec.encrypted = True
     first, second = await site.add_node(), await site.add_node()
     assert first.router.data_path.wireguard_key
@@ -871,7 +871,7 @@ def find_dns_server(node: Node) -> ProcessId:
 
 
 async def test_dns_server_gets_time_to_start(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site: RouterSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("swarm.worker.network.dns_process.FLUSH_TIMEOUT_S", 0)
     node, marker = await site.add_node(), tmp_path / "agent.db"
@@ -887,7 +887,7 @@ async def test_dns_server_gets_time_to_start(
     assert resolves(task, "web")
 
 
-async def test_names_resolve_while_agents_come_and_go(site: Site, tmp_path: Path) -> None:
+async def test_names_resolve_while_agents_come_and_go(site: RouterSite, tmp_path: Path) -> None:
     node, marker = await site.add_node(), tmp_path / "agent.db"
     task = await site.add_task(node, "10.0.1.11")
     await site.converge()
@@ -928,7 +928,7 @@ def _has_new_dns_server(node: Node, old: ProcessId) -> bool:
     return False
 
 
-async def test_dns_server_ends_with_its_router(site: Site) -> None:
+async def test_dns_server_ends_with_its_router(site: RouterSite) -> None:
     node = await site.add_node()
     names = feed_names(node, Path(__file__), "web")
     await names.flush()
@@ -938,7 +938,7 @@ async def test_dns_server_ends_with_its_router(site: Site) -> None:
     until(lambda: not is_alive(server))
 
 
-async def test_flood_of_one_task_leaves_room_for_other_queries(site: Site) -> None:
+async def test_flood_of_one_task_leaves_room_for_other_queries(site: RouterSite) -> None:
     node = await site.add_node()
     flooder, other = await site.start_pair(node, node)
     address, rate = (facts.DNS_ADDRESS, 53), ROUTER_PACKETS_PER_TASK
@@ -957,7 +957,7 @@ async def test_flood_of_one_task_leaves_room_for_other_queries(site: Site) -> No
     assert await node.router.read_facts() == set(node.plan.facts)
 
 
-async def test_many_flows_of_one_task_are_forgotten(site: Site) -> None:
+async def test_many_flows_of_one_task_are_forgotten(site: RouterSite) -> None:
     node = await site.add_node()
     flooder, victim = await site.start_pair(node, node)
     for port in range(1000, 11_000):
@@ -971,7 +971,7 @@ async def test_many_flows_of_one_task_are_forgotten(site: Site) -> None:
     assert "dst=10.0.1.11 sport=80 dport=80 [UNREPLIED]" in unanswered
 
 
-async def test_task_cannot_wake_the_agent_with_arp(site: Site) -> None:
+async def test_task_cannot_wake_the_agent_with_arp(site: RouterSite) -> None:
     node = await site.add_node()
     caller, server = await site.start_pair(node, node)
     assert server.take_call(caller, "10.0.1.12")

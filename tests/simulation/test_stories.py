@@ -19,7 +19,7 @@ from tests.support.stories.growth import (
     finish_task,
 )
 from tests.support.stories.memory import DataDeletedError, DataHiddenError
-from tests.support.stories.world import DAY_S, World
+from tests.support.stories.world import DAY_S, StoryCluster
 
 METHODS_BY_REASON = {
     "It only reads.": """
@@ -96,7 +96,7 @@ def test_job_leaves_nothing_growing_in_an_hour() -> None:
 
 
 def test_run_with_rm_leaves_nothing() -> None:
-    world = World(workers=0)
+    world = StoryCluster(workers=0)
     before = count_leftovers(world)
     for number in range(3):
         world.client.services.create(new_spec(f"box{number}", "run --rm"))
@@ -106,7 +106,7 @@ def test_run_with_rm_leaves_nothing() -> None:
 
 
 def test_daily_run_and_rm_stop_growing_after_a_week() -> None:
-    world, names = World(workers=0), (f"box{number}" for number in count())
+    world, names = StoryCluster(workers=0), (f"box{number}" for number in count())
 
     def run_and_remove() -> None:
         world.skip_time(DAY_S)
@@ -119,7 +119,7 @@ def test_daily_run_and_rm_stop_growing_after_a_week() -> None:
 
 
 def test_agent_forgets_the_specs_of_removed_services() -> None:
-    world = World(workers=0)
+    world = StoryCluster(workers=0)
     for number in range(20):
         world.client.services.create(new_spec(f"db{number}"))
         world.wait(0.5)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.https.images import load_images
 from tests.support.https.programs import PEBBLE_URL
-from tests.support.https.site import DOMAIN, Site
+from tests.support.https.site import DOMAIN, HttpsSite
 from tests.support.https.visitor import Visitor
 from tests.support.needs import find_program
 from tests.support.networks.lab import STATE, start_lab
@@ -31,12 +31,12 @@ HAPROXY_SETTINGS = f"""defaults
 """
 
 
-def trust_pebble(site: Site) -> Visitor:
+def trust_pebble(site: HttpsSite) -> Visitor:
     tls = ssl.create_default_context(cafile=site.lab.outside.path(ROOT_FILE))
     return Visitor(site.lab.outside.process, DOMAIN, tls)
 
 
-def read_certificates(site: Site) -> set[bytes]:
+def read_certificates(site: HttpsSite) -> set[bytes]:
     found = set()
     for visitor, host, _ in 6 * site.list_targets(trust_pebble(site)):
         with visitor.connect_tls(host) as connection:
@@ -45,11 +45,11 @@ def read_certificates(site: Site) -> set[bytes]:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HttpsSite]:
     """Yield three managers with a shop, and with the files and commands of 0.2.0's how-to."""
     old = unpack_old_release(tmp_path_factory.mktemp("old"))
     with start_lab(workers=0) as lab:
-        site = Site(lab)
+        site = HttpsSite(lab)
         site.point_domain(DOMAIN)
         site.authority.start()
         lab.outside.path(ROOT_FILE).write_text(site.authority.start_pebble())
@@ -66,7 +66,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield site
 
 
-def test_old_stack_keeps_its_certificates_and_values(site: Site) -> None:
+def test_old_stack_keeps_its_certificates_and_values(site: HttpsSite) -> None:
     lab, before = site.lab, read_certificates(site)
     with send_traffic(site.list_targets(trust_pebble(site)), 10, WAIT_S) as outcomes:
         assert lab.swarmctl("addon enable https --yes").count("Updating service") == 2
@@ -81,7 +81,7 @@ def test_old_stack_keeps_its_certificates_and_values(site: Site) -> None:
     assert lab.outside.read_log("pebble").count("Issued certificate") == 2
 
 
-def test_only_the_balancer_can_name_a_visitor(site: Site) -> None:
+def test_only_the_balancer_can_name_a_visitor(site: HttpsSite) -> None:
     lab, outside = site.lab, site.lab.outside
     lab.swarmctl(f"addon enable https --yes TRUSTED_PROXIES=192.168.0.0/24,{BALANCER}")
     settings = HAPROXY_SETTINGS

@@ -18,7 +18,7 @@ from swarm.client import Client, NotFoundError
 from swarm.gateways.certificates.keys import Keys
 from tests.support.https.images import load_images
 from tests.support.https.programs import DIRECTORY_URL, PEBBLE_URL
-from tests.support.https.site import DOMAIN, Site, start_site
+from tests.support.https.site import DOMAIN, HttpsSite, start_site
 from tests.support.https.visitor import Visitor
 from tests.support.networks.callers import TIMEOUT_S, Answer
 from tests.support.networks.lab import STATE, Lab, Node
@@ -59,7 +59,7 @@ class SharedSite:
         self.get.cache_clear()
         self._stack.close()
 
-    def _start(self) -> Site:
+    def _start(self) -> HttpsSite:
         site = self._stack.enter_context(start_site())
         site.authority.start()
         started = time.monotonic()
@@ -81,12 +81,12 @@ def shared() -> Iterator[SharedSite]:
 
 
 @pytest.fixture
-def site(shared: SharedSite) -> Site:
+def site(shared: SharedSite) -> HttpsSite:
     return shared.get()
 
 
 def list_verified(
-    site: Site, domain: str = DOMAIN, kind: type[Visitor] = Visitor, nodes: Sequence[Node] = ()
+    site: HttpsSite, domain: str = DOMAIN, kind: type[Visitor] = Visitor, nodes: Sequence[Node] = ()
 ) -> list[Target]:
     """Return port 443 of the nodes, for a visitor that trusts only the test's authorities."""
     tls = ssl.create_default_context(cafile=site.authority.root)
@@ -96,7 +96,7 @@ def list_verified(
     return [Target(visitor, node.address, 443) for node in nodes or site.lab.nodes]
 
 
-def wait_for_serial(site: Site, domain: str, nodes: Sequence[Node] = (), old: str = "") -> str:
+def wait_for_serial(site: HttpsSite, domain: str, nodes: Sequence[Node] = (), old: str = "") -> str:
     """Wait until the nodes serve the same valid certificate, and its serial number isn't `old`."""
     # Each node chooses one of three Traefiks for a connection. With this many connections, a
     # Traefik that is dead or has another certificate is almost never missed.
@@ -110,7 +110,7 @@ def wait_for_serial(site: Site, domain: str, nodes: Sequence[Node] = (), old: st
     return until(find_serial, 2 * WAIT_S, f"all nodes serve a certificate for {domain}")
 
 
-def count_orders(site: Site) -> int:
+def count_orders(site: HttpsSite) -> int:
     return site.lab.outside.read_log("caddy").count('"uri":"/acme/local/new-order"')
 
 
@@ -140,7 +140,7 @@ def wait_for_status(lab: Lab, domain: str, pattern: str) -> str:
     return line
 
 
-def add_domain(site: Site, domain: str) -> None:
+def add_domain(site: HttpsSite, domain: str) -> None:
     """Deploy a router without tasks. The domain leads to a worker."""
     with site.lab.outside.path("/etc/hosts").open("a") as hosts:
         hosts.write(f"{site.lab.nodes[-1].address} {domain}\n")
@@ -152,7 +152,7 @@ def count_configs(lab: Lab, domain: str) -> int:
     return sum(each.get("swarm.certificate") == domain for each in labels)
 
 
-def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
+def test_keys_need_the_token_and_are_stored_encrypted(site: HttpsSite) -> None:
     lab, token = site.lab, Keys(site.secret.encode()).token
     traefik = lab.wait_for_tasks("traefik_traefik", 3)[0]
     application = lab.wait_for_tasks("shop_web", 3)[0]
@@ -171,14 +171,14 @@ def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
         assert b"PRIVATE KEY" not in config.SerializeToString()
 
 
-def test_domain_too_long_for_a_config_name_works(site: Site) -> None:
+def test_domain_too_long_for_a_config_name_works(site: HttpsSite) -> None:
     domain = f"long.{'x' * 42}.example.com"
     add_domain(site, domain)
     wait_for_serial(site, domain)
     site.lab.client.services.remove("long_web")
 
 
-def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
+def test_new_authority_is_down_and_then_renews_in_time(site: HttpsSite) -> None:
     lab, first, orders = site.lab, wait_for_serial(site, DOMAIN), count_orders(site)
     # A slow machine needs more than the last third of 60 s.
     lifetime_s, renewals = (60, 2) if FULL_SIZE else (90, 1)
@@ -207,7 +207,7 @@ def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
 
 
 @contextmanager
-def held_validations(site: Site) -> Generator[Callable[[], bool]]:
+def held_validations(site: HttpsSite) -> Generator[Callable[[], bool]]:
     """Block the authority's connections to port 80. Yield a function that says if it tried one."""
     outside = site.lab.outside
     outside.run(f"nft '{HOLD_VALIDATIONS}'")
@@ -215,7 +215,7 @@ def held_validations(site: Site) -> Generator[Callable[[], bool]]:
     outside.run("nft delete table ip hold")
 
 
-def cut_power_during_order(site: Site, domain: str) -> list[Node]:
+def cut_power_during_order(site: HttpsSite, domain: str) -> list[Node]:
     """Cut the power of the node whose replica orders `domain`, and return the other nodes."""
     lab, serial, orders = site.lab, wait_for_serial(site, DOMAIN), count_orders(site)
     replicas = lab.wait_for_tasks(SERVICE, 2)
@@ -250,7 +250,7 @@ def cut_power_during_order(site: Site, domain: str) -> list[Node]:
     return others
 
 
-def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Node:
+def restore_on_outside_machine(site: HttpsSite, backup: Path, passphrase: Path) -> Node:
     """Restore the cluster on a machine that has never been a node. The backup has no images."""
     machine = site.lab.outside
     machine.shell(f"cd /etc; rm -f resolv.conf; echo nameserver {machine.address} >resolv.conf")

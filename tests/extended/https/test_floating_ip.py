@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.https.images import write_keepalived_base
-from tests.support.https.site import DOMAIN, Site, start_site
+from tests.support.https.site import DOMAIN, HttpsSite, start_site
 from tests.support.https.visitor import Visitor
 from tests.support.networks.lab import SWARMD, Lab, Node
 from tests.support.networks.traffic import Target, send_traffic, wait_for_answer, wait_for_more
@@ -60,7 +60,7 @@ def survive(target: Target, fault: str, needed: int = 50) -> Generator[None]:
     print(f"{fault}: {gap_s:.1f} s without an answer, {len(outcomes) - len(answered)} failures")
 
 
-def enable_after_mistakes(site: Site) -> None:
+def enable_after_mistakes(site: HttpsSite) -> None:
     lab = site.lab
 
     def refuse(address: str) -> str:

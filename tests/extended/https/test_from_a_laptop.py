@@ -14,7 +14,7 @@ from tests.support.https.site import DOMAIN, replace_internet
 from tests.support.needs import find_program
 from tests.support.networks.lab import Node
 from tests.support.pages import HTTPS_PAGE, blocks_of
-from tests.support.ssh.site import Site, start_site
+from tests.support.ssh.site import SshSite, start_site
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.timeout(1200), pytest.mark.xdist_group("laptop")]
@@ -23,7 +23,7 @@ DEPLOY = "swarmctl stack deploy --detach=false -c stack.yaml"
 LIST_SERVICES = "swarmctl service ls --quiet"
 
 
-def write_stack(site: Site, domain: str, setting: str = "") -> None:
+def write_stack(site: SshSite, domain: str, setting: str = "") -> None:
     """Write stack.yaml, which has the domain in line 5."""
     site.laptop.path("/home/anna/stack.yaml").write_text(f"""services:
   db: {{image: swarm/demo}}
@@ -34,7 +34,7 @@ def write_stack(site: Site, domain: str, setting: str = "") -> None:
 """)
 
 
-def refuse_stack(site: Site, domain: str, setting: str = "") -> str:
+def refuse_stack(site: SshSite, domain: str, setting: str = "") -> str:
     """Deploy a stack that must fail without creating a service, and return the error."""
     write_stack(site, domain, setting)
     before = site.run(LIST_SERVICES)
@@ -45,7 +45,7 @@ def refuse_stack(site: Site, domain: str, setting: str = "") -> str:
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
+def site() -> Iterator[SshSite]:
     """Run all commands of the page as they stand. Then leave the laptop only its token."""
     init, enable, *others = (block.text for block in blocks_of(HTTPS_PAGE))
     with start_site("n1", "n2", "n3", others=["outside"]) as site:
@@ -74,18 +74,18 @@ def site() -> Iterator[Site]:
         yield site
 
 
-def test_three_commands_give_https_on_every_node(site: Site) -> None:
+def test_three_commands_give_https_on_every_node(site: SshSite) -> None:
     for node in site.nodes.values():
         site.run(f"curl -fsS --connect-to ::{node.address}: https://{DOMAIN}/")
 
 
-def test_service_with_a_domain_reaches_its_database(site: Site) -> None:
+def test_service_with_a_domain_reaches_its_database(site: SshSite) -> None:
     write_stack(site, DOMAIN)
     site.run(f"{DEPLOY} shop")
     site.run("swarmctl exec shop_web.1 wget -qO- http://db:8000/")
 
 
-def test_each_port_has_a_router_that_takes_middlewares(site: Site) -> None:
+def test_each_port_has_a_router_that_takes_middlewares(site: SshSite) -> None:
     for machine in (site.others["outside"], site.laptop):
         machine.shell(f"echo {site['n1'].address} one.example.com two.example.com >>/etc/hosts")
     site.laptop.path("/home/anna/stack.yaml").write_text("""services:
@@ -103,7 +103,7 @@ def test_each_port_has_a_router_that_takes_middlewares(site: Site) -> None:
     until(lambda: site.run("curl -s --retry 0 https://two.example.com/ || true") == "Bad Gateway")
 
 
-def test_second_enable_replaces_no_task(site: Site) -> None:
+def test_second_enable_replaces_no_task(site: SshSite) -> None:
     list_tasks = "swarmctl stack ps --quiet --filter desired-state=running traefik"
     before, enable = site.run(list_tasks), "swarmctl addon enable https"
     for output in (site.run(enable), site["n2"].shell(enable)):
@@ -123,11 +123,11 @@ def test_second_enable_replaces_no_task(site: Site) -> None:
         (DOMAIN, "", "shop_web already serves"),
     ],
 )
-def test_wrong_domain_changes_nothing(site: Site, domain: str, setting: str, error: str) -> None:
+def test_wrong_domain_changes_nothing(site: SshSite, domain: str, setting: str, error: str) -> None:
     assert error in refuse_stack(site, domain, setting).replace(domain, "")
 
 
-def test_domain_that_leads_elsewhere_fails_with_the_reason(site: Site) -> None:
+def test_domain_that_leads_elsewhere_fails_with_the_reason(site: SshSite) -> None:
     site.others["outside"].shell(f"echo {site.laptop.address} typo.example.com >>/etc/hosts")
     write_stack(site, "typo.example.com")
     error = site.run(f"{DEPLOY} --wait-timeout 60s typo", exit_code=1)

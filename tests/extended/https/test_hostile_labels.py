@@ -7,7 +7,7 @@ from swarm.client import Client, SwarmError
 from swarm.model.acting import Visitor as User
 from tests.support.https import attacks
 from tests.support.https.attacks import site_labels
-from tests.support.https.site import Site, start_site
+from tests.support.https.site import HttpsSite, start_site
 from tests.support.https.visitor import Visitor
 from tests.support.networks.lab import IMAGE, SLOW_HEARTBEAT
 from tests.support.networks.traffic import Target, send_traffic, wait_for_more, wait_until_balanced
@@ -24,7 +24,7 @@ def relabel(client: Client, service: str, labels: dict[str, str]) -> None:
     client.services.edit(service, replace)
 
 
-def serve(site: Site, stack: str) -> list[Target]:
+def serve(site: HttpsSite, stack: str) -> list[Target]:
     """Give the stack a tutorial's labels, and wait until all nodes serve its domain."""
     relabel(site.lab.client, f"{stack}_web", site_labels(stack))
     targets = site.list_targets(Visitor(site.lab.outside.process, f"{stack}.example.com"))

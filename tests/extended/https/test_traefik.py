@@ -12,7 +12,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.docker.cli import DockerCli
-from tests.support.https.site import DOMAIN, STACK_FILE, Site, start_site
+from tests.support.https.site import DOMAIN, STACK_FILE, HttpsSite, start_site
 from tests.support.https.visitor import Visitor
 from tests.support.needs import find_program
 from tests.support.networks.callers import Answer
@@ -55,7 +55,7 @@ def connect_docker(lab: Lab) -> DockerCli:
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
+def site() -> Iterator[HttpsSite]:
     """Yield a cluster on which Docker's own client has deployed Traefik and a shop."""
     with start_site() as started:
         docker, deploy = (
@@ -70,24 +70,24 @@ def site() -> Iterator[Site]:
         yield started
 
 
-def test_all_replicas_answer_through_every_node(site: Site) -> None:
+def test_all_replicas_answer_through_every_node(site: HttpsSite) -> None:
     wait_until_balanced(site.list_targets(), site.lab.wait_for_tasks(WEB, 3))
 
 
-def test_http_is_redirected_to_https(site: Site) -> None:
+def test_http_is_redirected_to_https(site: HttpsSite) -> None:
     wait_until_balanced(site.list_targets(), site.lab.wait_for_tasks(WEB, 3))
     for node in site.lab.nodes:
         curl = f"curl -s -o /dev/null -w '%{{redirect_url}}' --connect-to ::{node.address}:"
         assert site.lab.outside.run(f"{curl} http://{DOMAIN}/a") == f"https://{DOMAIN}/a"
 
 
-def test_application_sees_the_address_of_the_visitor(site: Site) -> None:
+def test_application_sees_the_address_of_the_visitor(site: HttpsSite) -> None:
     wait_until_balanced(site.list_targets(), site.lab.wait_for_tasks(WEB, 3))
     clients = {visitor.ask(host, port).client for visitor, host, port in site.list_targets()}
     assert clients == {site.lab.outside.address}
 
 
-def test_prometheus_scrapes_each_task_and_the_service(site: Site) -> None:
+def test_prometheus_scrapes_each_task_and_the_service(site: HttpsSite) -> None:
     lab, settings = site.lab, site.lab.outside.path("/run/prometheus.yml")
     settings.write_text(PROMETHEUS_SETTINGS)
     lab.swarmctl(f"config create prometheus.yml {settings}")
@@ -115,7 +115,7 @@ def test_prometheus_scrapes_each_task_and_the_service(site: Site) -> None:
     lab.client.services.remove("prometheus")
 
 
-def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
+def test_requests_of_caddy_docker_proxy_succeed(site: HttpsSite) -> None:
     """The plugin can't be installed here. So this replays the requests in its source code.
 
     They are in loader.go, generator/generator.go and generator/services.go.
@@ -155,7 +155,7 @@ def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
     } == {task.address_by_network[NETWORK] for task in tasks}
 
 
-def test_update_of_traefik_keeps_distant_requests(site: Site) -> None:
+def test_update_of_traefik_keeps_distant_requests(site: HttpsSite) -> None:
     lab = site.lab
     lab.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
     wait_until_balanced(6 * site.list_targets(), lab.wait_for_tasks(WEB, 3))
@@ -166,7 +166,7 @@ def test_update_of_traefik_keeps_distant_requests(site: Site) -> None:
     assert [outcome for outcome in outcomes if outcome.error] == []
 
 
-def test_only_requests_to_a_killed_task_fail(site: Site) -> None:
+def test_only_requests_to_a_killed_task_fail(site: HttpsSite) -> None:
     lab, targets = site.lab, site.list_targets()
     lab.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
     lab.scale_service(WEB, 1)

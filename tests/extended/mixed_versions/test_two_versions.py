@@ -24,7 +24,7 @@ DB = "  db: {image: swarm/demo, volumes: [/data]}\n"
 
 
 @dataclass
-class Site:
+class MixedCluster:
     """A cluster that begins with the old release. Commands go to its first node."""
 
     daemons: Daemons
@@ -80,14 +80,14 @@ class Site:
 
 
 @pytest.fixture
-def site(daemons: Daemons, tmp_path: Path) -> Site:
+def site(daemons: Daemons, tmp_path: Path) -> MixedCluster:
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / "page").write_text("hello")
     (tmp_path / "password").write_text("a long password")
-    return Site(daemons, unpack_old_release(tmp_path / "old"), tmp_path)
+    return MixedCluster(daemons, unpack_old_release(tmp_path / "old"), tmp_path)
 
 
-def test_old_leader_deletes_no_anonymous_volume(site: Site) -> None:
+def test_old_leader_deletes_no_anonymous_volume(site: MixedCluster) -> None:
     (node,) = site.start(1)
     site.deploy(WEB)
     assert "hello" in site.run("exec blog_web cat /site/page")
@@ -107,7 +107,7 @@ def test_old_leader_deletes_no_anonymous_volume(site: Site) -> None:
     assert "order" in site.run("exec blog_db ls /data")
 
 
-def test_old_leader_abandons_no_volume_for_all_services(site: Site) -> None:
+def test_old_leader_abandons_no_volume_for_all_services(site: MixedCluster) -> None:
     site.start(1)
     site.run("service create --name db --mount src=data,dst=/data swarm/demo")
     site.run("service scale db=0")
@@ -117,7 +117,7 @@ def test_old_leader_abandons_no_volume_for_all_services(site: Site) -> None:
 
 @needs("restic", "rsync")
 @pytest.mark.parametrize("is_leader_old", [True, False])
-def test_data_travels_between_versions(site: Site, is_leader_old: bool) -> None:
+def test_data_travels_between_versions(site: MixedCluster, is_leader_old: bool) -> None:
     manager, worker = site.start(1, 1)
     site.run("node update --availability pause n1")
     site.run("service create --name db -l swarm.backup=safe --mount src=data,dst=/data swarm/demo")
@@ -140,7 +140,7 @@ def test_data_travels_between_versions(site: Site, is_leader_old: bool) -> None:
     assert "order" in site.run("exec db ls /data")
 
 
-def test_level_waits_for_old_manager_and_then_keeps_it_out(site: Site) -> None:
+def test_level_waits_for_old_manager_and_then_keeps_it_out(site: MixedCluster) -> None:
     first, second = site.start(1, 1)
     site.upgrade(first)
     first.set_role("n2", manager=True)

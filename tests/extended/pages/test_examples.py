@@ -14,7 +14,7 @@ SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
 _PLACE = re.compile(r"# On (n\d)")
 # These examples never end by themselves, so test_compose.py runs them.
 _ENDLESS = re.compile(r"^# .*End it with Ctrl-C\n.*\n", re.MULTILINE)
-# An add-on needs images from Docker Hub, so the story only plans it. extended/https deploys it.
+# An add-on needs images from Docker Hub, so the script only plans it. extended/https deploys it.
 _ADDON = re.compile(r"^swarmctl addon enable .*", re.MULTILINE)
 
 # This script stands in for `systemctl restart swarmd` on machines without systemd.

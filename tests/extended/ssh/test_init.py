@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.linux.machines import Machine
 from tests.support.ssh.faults import SWARMD, dropping, find_processes, pausing, replace_program
-from tests.support.ssh.site import Site, start_site
+from tests.support.ssh.site import SshSite, start_site
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(1200)
@@ -27,7 +27,7 @@ def list_files(node: Machine) -> str:
     return node.shell("find /etc /opt /usr/local /var/lib/dpkg -printf '%p %T@\\n' | sort")
 
 
-def take_snapshot(site: Site) -> list[object]:
+def take_snapshot(site: SshSite) -> list[object]:
     return [
         *((list_files(node), find_processes(node, SWARMD)) for node in site.nodes.values()),
         site.run("swarmctl node ls -q; swarmctl user token ls -q anna; swarmctl context ls"),

@@ -12,7 +12,7 @@ from tests.support.linux.namespaces import enter_network
 from tests.support.loopback.shop import count_sold, read_title, send_customers
 from tests.support.ssh.faults import dropping, find_processes, pausing, start_swarmd, stop_swarmd
 from tests.support.ssh.releases import NEXT, OLD
-from tests.support.ssh.site import LOG, Site, start_site
+from tests.support.ssh.site import LOG, SshSite, start_site
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(1800)
@@ -48,7 +48,7 @@ swarmctl cluster backup --passphrase-file password old.backup
 """
 
 
-def open_shop(site: Site) -> None:
+def open_shop(site: SshSite) -> None:
     """Deploy the shop with the old swarmctl, take one order, and back up everything."""
     n1 = site["n1"]
     write_postgres_image(n1.path("/root/postgres.image"), "postgres:17")
@@ -59,7 +59,7 @@ def open_shop(site: Site) -> None:
 
 
 @contextmanager
-def keeping_containers(site: Site, pattern: str = "bin/postgres -c|web.py") -> Generator[None]:
+def keeping_containers(site: SshSite, pattern: str = "bin/postgres -c|web.py") -> Generator[None]:
     """Check that the same processes run on each machine before and after the block."""
 
     def list_processes() -> dict[str, list[str]]:
@@ -72,7 +72,7 @@ def keeping_containers(site: Site, pattern: str = "bin/postgres -c|web.py") -> G
 
 
 @contextmanager
-def serving_customers(site: Site) -> Generator[None]:
+def serving_customers(site: SshSite) -> Generator[None]:
     """Place orders on all nodes. No request may fail, and the database must keep running."""
     addresses = [node.address for node in site.nodes.values()]
     sold = count_sold(addresses[0])
@@ -83,7 +83,7 @@ def serving_customers(site: Site) -> Generator[None]:
     assert count_sold(addresses[0]) == sold + len(visits.orders) > sold
 
 
-def check_refusals(site: Site) -> None:
+def check_refusals(site: SshSite) -> None:
     assert "no working SSH address" in site.run(UPGRADE, exit_code=1)
     with dropping(site["n4"], "tcp dport 2382"):
         assert "TCP port 2382 of n4" in site.run(f"{UPGRADE} {ADDRESSES}", exit_code=1)
@@ -91,7 +91,7 @@ def check_refusals(site: Site) -> None:
     assert not any(node.path("/opt/swarm-builds").exists() for node in site.nodes.values())
 
 
-def upgrade_halfway(site: Site) -> Machine:
+def upgrade_halfway(site: SshSite) -> Machine:
     """Press Ctrl-C while the first follower switches. It finishes by itself, and is returned."""
     first = min(set(MANAGERS) - {site.find_leader()})
     # install.sh compares files only when it switches.
@@ -103,7 +103,7 @@ def upgrade_halfway(site: Site) -> Machine:
     return site[first]
 
 
-def change_leader(site: Site, version: str) -> None:
+def change_leader(site: SshSite, version: str) -> None:
     """Make another manager the leader, which runs this version."""
     leader, versions = site.find_leader(), site.list_nodes("EngineVersion")
     followers = [name for name in MANAGERS if name != leader]
@@ -118,7 +118,7 @@ def change_leader(site: Site, version: str) -> None:
     site.await_ready_nodes()
 
 
-def deploy_and_roll_back(site: Site, title: str, shell: str = "sh") -> None:
+def deploy_and_roll_back(site: SshSite, title: str, shell: str = "sh") -> None:
     """Build and release a new title with the deployer's token, and return to the first one."""
     edit = f"""sed -i 's/^TITLE = .*/TITLE = "{title}"/' app/web.py"""
     for command, expected in ((DEPLOY, title), ("stack rollback -q --to 1 shop", "The shop")):
@@ -126,7 +126,7 @@ def deploy_and_roll_back(site: Site, title: str, shell: str = "sh") -> None:
         assert {read_title(node.address) for node in site.nodes.values()} == {expected}
 
 
-def await_scheduled_report(site: Site) -> None:
+def await_scheduled_report(site: SshSite) -> None:
     """Wait for a report that counts all orders so far."""
     sold = count_sold(site["n1"].address)
 
@@ -137,7 +137,7 @@ def await_scheduled_report(site: Site) -> None:
     until(is_reported)
 
 
-def shut_down_and_start(site: Site, node: Machine) -> None:
+def shut_down_and_start(site: SshSite, node: Machine) -> None:
     """Stop a node with its containers, and check that the shop returns with all orders."""
     sold = count_sold(node.address)
     stop_swarmd(node, "INT")
@@ -150,7 +150,7 @@ def shut_down_and_start(site: Site, node: Machine) -> None:
     assert count_sold(node.address) == sold
 
 
-def check_old_backups(site: Site) -> None:
+def check_old_backups(site: SshSite) -> None:
     site.run("swarmctl volume restore --quiet --force shop_data")
     assert count_sold(site["n1"].address) == 1
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.pages import DOCS, HTTPS_PAGE, PAGES, blocks_of
 from tests.support.ssh.releases import NEXT
-from tests.support.ssh.site import Site, start_site
+from tests.support.ssh.site import SshSite, start_site
 
 TUTORIAL = DOCS / "start" / "three-machines.md"
 TYPE_PASSWORD = """for prompt in 'Password of' Repeat; do
@@ -15,7 +15,7 @@ TYPE_PASSWORD = """for prompt in 'Password of' Repeat; do
 done"""
 
 
-def type_block(site: Site, block: str) -> None:
+def type_block(site: SshSite, block: str) -> None:
     command = shlex.quote(f"stty cols 100; set -e; {block}")
     site.run(f": >screen; ({TYPE_PASSWORD}) | TERM=xterm script -qfec {command} screen")
 

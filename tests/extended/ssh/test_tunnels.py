@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.linux.namespaces import enter_network
 from tests.support.ssh.faults import drop_packets, find_processes
-from tests.support.ssh.site import Site, start_site
+from tests.support.ssh.site import SshSite, start_site
 from tests.support.waiting import WAIT_S, until
 
 pytestmark = pytest.mark.timeout(1200)
@@ -27,7 +27,7 @@ async def watch_dashboard(text: str) -> None:
             pass
 
 
-def check_commands(site: Site, service: str) -> None:
+def check_commands(site: SshSite, service: str) -> None:
     """Create a service, and see it with `exec`, `service logs -f` and the running dashboard."""
     flags = f"--name {service} --constraint node.hostname==n3 --update-monitor 1ms"
     script = "echo started >/tmp/log; tail -f /tmp/log"

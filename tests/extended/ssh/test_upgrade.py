@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.ssh.faults import SWARMD, find_processes, stop_swarmd
 from tests.support.ssh.releases import CRASH, NEXT
-from tests.support.ssh.site import Site, start_site
+from tests.support.ssh.site import SshSite, start_site
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(1200)
@@ -15,7 +15,7 @@ BROKEN, GOOD = f"{NEXT}+broken", f"{NEXT}+good"
 UPGRADE = "swarmctl cluster upgrade --password-file <(echo correct horse battery)"
 
 
-def list_stopped(site: Site) -> list[str]:
+def list_stopped(site: SshSite) -> list[str]:
     return [name for name, node in site.nodes.items() if not find_processes(node, SWARMD)]
 
 

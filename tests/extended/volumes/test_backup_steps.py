@@ -31,7 +31,7 @@ WRITER = "while echo >>/data/log; do sleep 0.01; done"
 
 
 @dataclass
-class Site:
+class BackupSite:
     """A node, and a repository on another node."""
 
     nodes: StepNodes
@@ -67,14 +67,14 @@ class Site:
 
 
 @pytest.fixture
-async def site(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Site]:
+async def site(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[BackupSite]:
     nodes = StepNodes(tmp_path)
     is_docker = getattr(request, "param", "") == "docker"
     dockerd = request.getfixturevalue("dockerd") if is_docker else None
     node, store = await nodes.add("node", Role.MANAGER, dockerd), await nodes.add("store")
     repository = api.Repository(target_name="t", name="db", password="secret", node=store.address)
     await node.steps.read_repository(api.ReadRepositoryRequest(repository=repository, create=True))
-    yield Site(nodes, node, repository)
+    yield BackupSite(nodes, node, repository)
     await nodes.close()
 
 
@@ -89,7 +89,9 @@ async def await_write(log: Path) -> None:
 
 
 @pytest.mark.parametrize(("max_pause_s", "is_together"), [(60, True), (3, False), (0, True)])
-async def test_part_is_together_if_resumed_in_time(site: Site, max_pause_s: int, is_together: bool):
+async def test_part_is_together_if_resumed_in_time(
+    site: BackupSite, max_pause_s: int, is_together: bool
+):
     await site.start_task(WRITER, mount_volume())
     log = await site.node.folder_of("data") / "log"
     step_id = site.start_backup(["data"], max_pause_s, part=PART, gate={})
@@ -112,7 +114,7 @@ async def test_part_is_together_if_resumed_in_time(site: Site, max_pause_s: int,
     assert (result.backup.size_bytes == paused_bytes) == (result.paused_ns > 0) == bool(max_pause_s)
 
 
-async def test_waiting_part_keeps_its_copy_fresh(site: Site):
+async def test_waiting_part_keeps_its_copy_fresh(site: BackupSite):
     folder = await site.node.create_volume("data")
     step_id = site.start_backup(["data"], part=PART, gate={})
     await site.await_stage(PAUSE)
@@ -122,7 +124,7 @@ async def test_waiting_part_keeps_its_copy_fresh(site: Site):
     assert (await site.node.cancel(step_id)).error == "The step was cancelled."
 
 
-async def test_parts_expire_only_parts_and_can_be_forgotten(site: Site):
+async def test_parts_expire_only_parts_and_can_be_forgotten(site: BackupSite):
     await site.node.create_volume("data")
 
     async def back_up(set_id: str) -> str:
@@ -155,7 +157,9 @@ def mount_folder(folder: Path, *, as_volume: bool) -> api.Mount:
 @pytest.mark.parametrize("site", ["oci", "docker"], indirect=True)
 @pytest.mark.parametrize("as_volume", [False, True])
 @pytest.mark.parametrize("path", ["app/my [photos]=*", "."])
-async def test_data_disk_is_restored_in_place(disk: Path, site: Site, path: str, as_volume: bool):
+async def test_data_disk_is_restored_in_place(
+    disk: Path, site: BackupSite, path: str, as_volume: bool
+):
     (folder := disk / path).mkdir(parents=True, exist_ok=True)
     node, mount = site.node, mount_folder(folder, as_volume=as_volume)
     names, labels = [mount.source], [api.VolumeLabels(options=mount.volume_options)]
@@ -198,7 +202,7 @@ async def test_data_disk_is_restored_in_place(disk: Path, site: Site, path: str,
 
 
 @pytest.mark.parametrize("site", ["oci", "docker"], indirect=True)
-async def test_missing_folders_and_volumes_are_created(disk: Path, site: Site):
+async def test_missing_folders_and_volumes_are_created(disk: Path, site: BackupSite):
     node, mount = site.node, mount_folder(disk / "app/db", as_volume=True)
     names = [str(disk / "app/photos"), "data", "plain"]
     labels = [
@@ -225,7 +229,7 @@ async def test_missing_folders_and_volumes_are_created(disk: Path, site: Site):
     assert len([*disk.glob("app/*/inside")]) == 2  # noqa: ASYNC240
 
 
-async def test_unsafe_folders_are_refused(disk: Path, site: Site):
+async def test_unsafe_folders_are_refused(disk: Path, site: BackupSite):
     async def back_up(*folders: Path) -> str:
         return (await site.node.wait(site.start_backup([*map(str, folders)]))).error
 

@@ -26,7 +26,7 @@ STACK_FILE = ROOT / "deploy" / "traefik.yml"
 DOMAIN = "shop.example.com"
 
 
-class Site:
+class HttpsSite:
     """A cluster with the base images and secret. No authority runs, and nothing is deployed."""
 
     def __init__(self, lab: Lab) -> None:
@@ -92,10 +92,10 @@ class Site:
 
 
 @contextmanager
-def start_site(workers: int = 2, **options: Any) -> Generator[Site]:
+def start_site(workers: int = 2, **options: Any) -> Generator[HttpsSite]:
     """Yield three managers and the workers on the runtime oci. DOMAIN resolves to all of them."""
     with start_lab(workers=workers, **options) as lab:
-        site = Site(lab)
+        site = HttpsSite(lab)
         load_images(lambda archive: lab.swarmctl(f"image load <{archive}"))
         spec = api.SecretSpec(annotations={"name": "certificates-key"}, data=site.secret.encode())
         lab.client.secrets.create(spec)

@@ -43,7 +43,7 @@ def wait(seconds: float) -> Generator[float]:
     yield seconds
 
 
-class World:
+class Simulation:
     """The virtual time, the replicas and their faults. Nothing fails while `fault_rate` is 0."""
 
     def __init__(self, seed: int, domains: set[str], lifetime_s: float) -> None:
@@ -96,7 +96,7 @@ class Process:
 
 @dataclass
 class Clock:
-    world: World
+    world: Simulation
     skew_s: float
     booted_at: float
 
@@ -111,7 +111,7 @@ class Clock:
 
 
 class Store:
-    def __init__(self, world: World, domains: set[str]) -> None:
+    def __init__(self, world: Simulation, domains: set[str]) -> None:
         self.domains = domains
         self.lease = Lease()
         self.certificates: list[Certificate] = []
@@ -226,7 +226,7 @@ class OpenOrder:
 class Authority:
     url = "https://authority.example/directory"
 
-    def __init__(self, world: World, lifetime_s: float) -> None:
+    def __init__(self, world: Simulation, lifetime_s: float) -> None:
         self.is_down = False
         self.unreachable_domains: set[str] = set()
         self.orders: list[OpenOrder] = []

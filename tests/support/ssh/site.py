@@ -65,7 +65,7 @@ class Job:
         self.await_step(lambda: text in self.output.read_text(), f"it printed {text}")
 
 
-class Site:
+class SshSite:
     """Machines that are ready for logins from the one named laptop."""
 
     def __init__(self, machines: Machines, others: Sequence[str] = ()) -> None:
@@ -161,7 +161,7 @@ class Site:
 @contextmanager
 def start_site(
     *names: str, system: str = "prepared", bare: Sequence[str] = (), others: Sequence[str] = ()
-) -> Generator[Site]:
+) -> Generator[SshSite]:
     """Start the laptop and these machines. make-systems describes the systems.
 
     The machines in `others` have the real machine's programs, and no sshd.
@@ -171,7 +171,7 @@ def start_site(
     systems = {name: cache / ("bare" if name in bare else system) for name in names}
     systems["laptop"] = cache / "laptop"
     with closing(Machines([*systems, *others], [cache / "packages"], systems)) as machines:
-        site = Site(machines, others)
+        site = SshSite(machines, others)
         site.install_swarmctl()
         try:
             yield site

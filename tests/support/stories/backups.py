@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from swarm.simulation.world.repositories import Snapshot
 from tests.support.stories.memory import rows_in
-from tests.support.stories.world import World
+from tests.support.stories.world import StoryCluster
 
 
 class BackupLostError(AssertionError):
@@ -18,7 +18,7 @@ class BackupLostError(AssertionError):
 
 
 class Backups:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: StoryCluster) -> None:
         self._world = world
         self._pruned_ids: set[str] = set()
         # The ids of the backups that copies of the cluster have made.

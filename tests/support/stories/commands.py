@@ -24,7 +24,7 @@ from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from tests.support.stories.backups import Backups
 from tests.support.stories.memory import Memory
-from tests.support.stories.world import DAY_S, MANAGER, World
+from tests.support.stories.world import DAY_S, MANAGER, StoryCluster
 
 STACK = "app"
 # An update of two replicas ends in this time, and a silent node is down.
@@ -128,7 +128,7 @@ def command(methods: str = "", **arguments):
 class Story(RuleBasedStateMachine):
     @initialize(workers=st.integers(0, 2), file=FILES)
     def begin(self, workers, file):
-        self.world = World(workers)
+        self.world = StoryCluster(workers)
         self.client, self.memory = self.world.client, Memory(self.world)
         self.world.add_target("offsite", is_default=True)
         self.backups = Backups(self.world)

@@ -6,10 +6,12 @@ from collections.abc import Callable
 from swarm import api
 from swarm.model.settings import SCHEDULE
 from tests.support.stories.commands import new_spec
-from tests.support.stories.world import World
+from tests.support.stories.world import StoryCluster
 
 
-def check_bounded(world: World, work: Callable[[], None], *, warm_up: int, rounds: int) -> None:
+def check_bounded(
+    world: StoryCluster, work: Callable[[], None], *, warm_up: int, rounds: int
+) -> None:
     """Fail if any later round leaves more behind than the rounds of the warm-up did."""
     most = Counter[str]()
     for number in range(rounds):
@@ -20,7 +22,7 @@ def check_bounded(world: World, work: Callable[[], None], *, warm_up: int, round
         assert left <= most, f"round {number} leaves {left}"
 
 
-def count_leftovers(world: World) -> Counter[str]:
+def count_leftovers(world: StoryCluster) -> Counter[str]:
     tables = (api.VolumeRecord, api.Service, api.ServiceRevision, api.Task)
     left = Counter({table.__name__: len(world.store.rows(table)) for table in tables})
     left["writers"] = sum(len(row.writers) for row in world.store.rows(api.VolumeRecord))
@@ -30,7 +32,7 @@ def count_leftovers(world: World) -> Counter[str]:
     return left
 
 
-def finish_task(world: World) -> None:
+def finish_task(world: StoryCluster) -> None:
     """Wait until a container runs, and let it write to its volumes and succeed."""
     for _ in range(50):
         world.wait(0.2)
@@ -44,7 +46,7 @@ def finish_task(world: World) -> None:
 
 def check_job_is_bounded(minutes: int) -> None:
     """Run a job every minute. It has a named volume, and its image declares another."""
-    world, spec = World(workers=0), new_spec("report", "job")
+    world, spec = StoryCluster(workers=0), new_spec("report", "job")
     spec.annotations.labels[SCHEDULE.label] = "* * * * *"
     spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="out", target="/out")
     world.client.services.create(spec)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.simulation.world.containers import Volume
-from tests.support.stories.world import DAY_S, World
+from tests.support.stories.world import DAY_S, StoryCluster
 
 # docs/how-to/volumes.md promises to keep an anonymous volume this long after its service.
 KEPT_S = 7 * DAY_S
@@ -44,7 +44,7 @@ class Sight:
 
 
 class Memory:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: StoryCluster) -> None:
         self._world = world
         self._numbers = count(1)
         # Each pair of a volume's name and a row must stay on some disk.

@@ -33,7 +33,7 @@ MANAGER = "n1"
 DAY_S = 24 * 3600
 
 
-class World(Cluster):
+class StoryCluster(Cluster):
     """One manager and some workers. Nothing fails, and no time passes, unless a test says so."""
 
     def __init__(self, workers: int, seed: int = 0) -> None:
@@ -137,10 +137,10 @@ class World(Cluster):
     def back_up(self) -> list:
         return list(self.store.snapshot(self.store.applied_index, 1, api.ConfState()).pieces())
 
-    def restore_elsewhere(self, backup: list, *, is_rehearsal: bool) -> World:
+    def restore_elsewhere(self, backup: list, *, is_rehearsal: bool) -> StoryCluster:
         """Return a copy of the cluster on a spare machine, which reaches only the targets."""
         # The two clusters must make different ids.
-        copy = World(workers=0, seed=self.new_number())
+        copy = StoryCluster(workers=0, seed=self.new_number())
         copy.repositories = self.repositories
         copy._number = 10**6 * copy.scenario.seed
         copy.skip_time(self.now)
@@ -183,7 +183,7 @@ class _Observer:
 class _Channel:
     """Passes the SDK's calls to the API, and stands in for the I/O that the API needs."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: StoryCluster) -> None:
         self._world = world
         # The warnings and notes of all responses.
         self.warnings: list[str] = []

@@ -10,7 +10,7 @@ from swarm.manager.core.validate import images
 from swarm.simulation.world.agent_checks import CONFIG_MARK
 from swarm.simulation.world.containers import JOB_IMAGE, Volume
 from tests.support.stories.commands import new_spec
-from tests.support.stories.world import DAY_S, World
+from tests.support.stories.world import DAY_S, StoryCluster
 
 AWAY = "n3"
 _BUILDS_PER_DAY = 10
@@ -21,7 +21,7 @@ class Shop:
     """The worker AWAY has an archive's volume. The shop's own database is on the other worker."""
 
     def __init__(self) -> None:
-        self.world = world = World(workers=2)
+        self.world = world = StoryCluster(workers=2)
         self.day = 0
         world.add_target("vault", is_default=True)
         world.client.services.create(_new_database("archive", AWAY))

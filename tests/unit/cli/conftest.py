@@ -28,7 +28,7 @@ CODES = grpc.StatusCode
 
 
 @dataclass
-class Cluster:
+class FakeClusterState:
     """The state shared by the fake managers. `place` stands in for the reconciler."""
 
     nodes: dict[str, api.NodeView] = field(default_factory=dict)
@@ -129,7 +129,7 @@ class Cluster:
             self.add_task(service, slot, node_id)
 
     def settle(self, service_id: str) -> None:
-        (self.place or Cluster.run_all)(self, service_id)
+        (self.place or FakeClusterState.run_all)(self, service_id)
 
     def create(self, spec: api.ServiceSpec) -> api.Service:
         service_id = f"svc{len(self.services):022d}"
@@ -155,7 +155,7 @@ class Manager(ControlServicer, DaemonServicer):
     it respond like a worker.
     """
 
-    def __init__(self, cluster: Cluster, socket: Path | None, node_id: str) -> None:
+    def __init__(self, cluster: FakeClusterState, socket: Path | None, node_id: str) -> None:
         self.cluster = cluster
         self.host = f"unix://{socket}"
         self.node_id = node_id
@@ -527,8 +527,8 @@ def sockets() -> Iterator[Path]:
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    state = Cluster()
+def cluster() -> FakeClusterState:
+    state = FakeClusterState()
     state.add_node("m1", "alpha", leader=True)
     state.add_node("w1", "beta")
     state.cluster.id = "cluster1"
@@ -538,7 +538,7 @@ def cluster() -> Cluster:
 
 
 @pytest.fixture
-def start(sockets: Path, cluster: Cluster) -> Iterator[Callable[[], Manager]]:
+def start(sockets: Path, cluster: FakeClusterState) -> Iterator[Callable[[], Manager]]:
     """Yield a function that starts another fake manager."""
     started: list[Manager] = []
 

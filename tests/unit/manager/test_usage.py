@@ -18,7 +18,7 @@ from swarm.model.limits import USAGE_NODES_PER_CALL_MAX, USAGE_REPORTS_MAX
 from swarm.model.usage import USAGE_POINTS
 
 
-class Cluster:
+class UsageManager:
     """A manager's store, and agents that report the memory of their services."""
 
     def __init__(self):
@@ -68,7 +68,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return UsageManager()
 
 
 async def test_services_are_added_up_by_age_and_keep_gaps(cluster):

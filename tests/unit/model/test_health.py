@@ -1,4 +1,4 @@
-"""A deployment, its release, the problems and `explain` tell the same story about a service."""
+"""A deployment, its release, the problems and `explain` agree about a service."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -66,7 +66,7 @@ def migration(image: str) -> list[api.ServiceSpec]:
     return [*app(image, restart=NEVER), service("web", after="app")]
 
 
-class Story(NamedTuple):
+class Case(NamedTuple):
     """A release with the service "app". The texts are parts of what users read, or "" for nothing.
 
     The release succeeds unless it has a `reason`. `explained` is the field of `explain` that says
@@ -81,53 +81,53 @@ class Story(NamedTuple):
     earlier: Sequence[api.ServiceSpec] = ()
 
 
-STORIES = {
-    "new server": Story(app(replicas=3)),
-    "good update": Story(app("newer", 3), earlier=app(replicas=3)),
-    "server exits with 0 after a second": Story(
+CASES = {
+    "new server": Case(app(replicas=3)),
+    "good update": Case(app("newer", 3), earlier=app(replicas=3)),
+    "server exits with 0 after a second": Case(
         app("exits:1"), "keeps failing", "app failed", "ended with exit code 0", "failing"
     ),
-    "crash within a long trial": Story(
+    "crash within a long trial": Case(
         app("crashes:10", update=LONG_TRIAL), "keeps failing", "app failed", "in a row", "failing"
     ),
-    "crash after the trial": Story(app("crashes:10"), problem="in a row", explained="failing"),
-    "room for 2 of 3 replicas": Story(
+    "crash after the trial": Case(app("crashes:10"), problem="in a row", explained="failing"),
+    "room for 2 of 3 replicas": Case(
         app("newer", 3, resources=HALF_A_NODE),
         printed="runs only 2 of 3 tasks",
         problem="1 task is without a node",
         explained="waiting",
         earlier=app(replicas=3, resources=HALF_A_NODE),
     ),
-    "unhealthy after the trial": Story(
+    "unhealthy after the trial": Case(
         app("sickens:20"), problem="fails its health check", explained="problems"
     ),
-    "unhealthy within the trial": Story(
+    "unhealthy within the trial": Case(
         app("sickens:2"), "health check", "app is unhealthy", "health check", "problems"
     ),
-    "missing image": Story(app("missing"), "can't start", "app failed", "in a row", "failing"),
-    "no restart": Story(
+    "missing image": Case(app("missing"), "can't start", "app failed", "in a row", "failing"),
+    "no restart": Case(
         app("crashes:1", restart=NEVER), "won't be restarted", "app failed", "isn't", "failing"
     ),
-    "script ends": Story(app("exits:1", restart=NEVER)),
-    "server with a port ends": Story(
+    "script ends": Case(app("exits:1", restart=NEVER)),
+    "server with a port ends": Case(
         app("exits:1", port=80, restart=NEVER), "exit code 0", "app failed", "isn't", "failing"
     ),
-    "worker exits now and then": Story(app("exits:61")),
-    "hourly command": Story(app("exits:1", restart={"delay_ns": 3600 * SECOND})),
-    "slow migration": Story(migration("exits:30")),
-    "failed migration": Story(
+    "worker exits now and then": Case(app("exits:61")),
+    "hourly command": Case(app("exits:1", restart={"delay_ns": 3600 * SECOND})),
+    "slow migration": Case(migration("exits:30")),
+    "failed migration": Case(
         migration("crashes:30"), "web hasn't started", "app failed", "isn't restarted", "failing"
     ),
-    "paused update": Story(
+    "paused update": Case(
         app("crashes:1"), "update paused", "app paused", "update paused", "problems", app()
     ),
-    "automatic rollback": Story(
+    "automatic rollback": Case(
         app("crashes:1", update=BACK), "rolled back", "rolled back", "rolled", "problems", app()
     ),
-    "update ignores failures": Story(
+    "update ignores failures": Case(
         app("crashes:1", update=GO_ON), "keeps failing", "app failed", "in a row", "failing", app()
     ),
-    "old task covers a failed one": Story(
+    "old task covers a failed one": Case(
         app("missing", update=GO_ON | START_FIRST, restart=NEVER),
         "won't be restarted",
         "app failed",
@@ -135,14 +135,14 @@ STORIES = {
         "failing",
         app(),
     ),
-    "fix of a crash loop": Story(app(), earlier=app("crashes:1")),
-    "no node fits": Story(
+    "fix of a crash loop": Case(app(), earlier=app("crashes:1")),
+    "no node fits": Case(
         app(placement=NOWHERE), "not ready", "no node can run app", "without a node", "waiting"
     ),
-    "global service fits nowhere": Story(
+    "global service fits nowhere": Case(
         app(replicas=None, resources=TWO_NODES), "can't start", "no node", "No node", "waiting"
     ),
-    "global update fits nowhere": Story(
+    "global update fits nowhere": Case(
         app("missing", None, resources=TWO_NODES),
         "can't start",
         "no node",
@@ -150,7 +150,7 @@ STORIES = {
         "problems",
         app(replicas=None),
     ),
-    "global service for later nodes": Story(
+    "global service for later nodes": Case(
         app(replicas=None, placement=NOWHERE), explained="waiting"
     ),
 }
@@ -160,23 +160,23 @@ def assert_says(text: str, part: str) -> None:
     assert part in text if part else text == ""
 
 
-@pytest.mark.parametrize("story", STORIES.values(), ids=STORIES)
-def test_all_reports_agree(shop, story):
-    if story.earlier:
-        shop.release(*story.earlier)
-    has_succeeded, printed = shop.release(*story.specs)
-    assert has_succeeded == (not story.reason)
-    assert_says(printed, story.printed)
+@pytest.mark.parametrize("case", CASES.values(), ids=CASES)
+def test_all_reports_agree(shop, case):
+    if case.earlier:
+        shop.release(*case.earlier)
+    has_succeeded, printed = shop.release(*case.specs)
+    assert has_succeeded == (not case.reason)
+    assert_says(printed, case.printed)
     # No report may waver while a crashing task runs for a moment.
     for second in range(70):
         result = shop.result()
         assert result.state == (SUCCEEDED if has_succeeded else FAILED)
-        assert_says(result.reason, story.reason)
-        if second >= 30 or story.reason or not story.problem:
-            assert_says(" ".join(p.text for p in shop.problems() if p.name == "app"), story.problem)
+        assert_says(result.reason, case.reason)
+        if second >= 30 or case.reason or not case.problem:
+            assert_says(" ".join(p.text for p in shop.problems() if p.name == "app"), case.problem)
             answer = explain(shop.store, api.ExplainRequest(service="app"), shop.now_ns)
             fields = (name for name in ("failing", "waiting", "problems") if getattr(answer, name))
-            assert_says(" ".join(fields), story.explained)
+            assert_says(" ".join(fields), case.explained)
         shop.pass_time(1)
 
 

@@ -11,7 +11,7 @@ import pytest
 from swarm.gateways.certificates import orders
 from swarm.gateways.certificates.lease import LeaseObserver
 from swarm.gateways.certificates.orders import Certificate, Plan, Progress
-from tests.support.simulation.certificates import InvariantError, World, require
+from tests.support.simulation.certificates import InvariantError, Simulation, require
 
 SEEDS = range(50)
 DOMAINS = {"a.example", "b.example", "c.example"}
@@ -22,7 +22,7 @@ def _no_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("ERROR", "swarm.gateways.certificates")
 
 
-def run_without_expiry(world: World, seconds: int, domains: set[str]) -> None:
+def run_without_expiry(world: Simulation, seconds: int, domains: set[str]) -> None:
     for _ in range(seconds):
         world.run(1)
         for domain in domains:
@@ -32,7 +32,7 @@ def run_without_expiry(world: World, seconds: int, domains: set[str]) -> None:
 
 def simulate(seed: int) -> list[float]:
     """Run 20 minutes with faults and check the recovery. Return the times of all requests."""
-    with closing(World(seed, {*DOMAINS, "typo.example"}, lifetime_s=300)) as world:
+    with closing(Simulation(seed, {*DOMAINS, "typo.example"}, lifetime_s=300)) as world:
         world.authority.unreachable_domains = {"typo.example"}
         for _ in range(20):
             world.fault_rate = world.random.choice([0, 0.01, 0.04])
@@ -89,14 +89,14 @@ def test_planted_bug_is_found(
 
 
 def test_certificates_of_60_s_never_expire() -> None:
-    with closing(World(0, DOMAINS, lifetime_s=60)) as world:
+    with closing(Simulation(0, DOMAINS, lifetime_s=60)) as world:
         world.run(20)
         run_without_expiry(world, 600, DOMAINS)
         assert len(world.authority.orders) <= len(DOMAINS) * (620 / 40 + 1)
 
 
 def test_outage_of_ten_minutes_gets_fewer_and_fewer_requests() -> None:
-    with closing(World(0, DOMAINS, lifetime_s=60)) as world:
+    with closing(Simulation(0, DOMAINS, lifetime_s=60)) as world:
         world.run(20)
         before, start = set(world.store.certificates), world.now
         world.authority.is_down = True
@@ -111,14 +111,14 @@ def test_outage_of_ten_minutes_gets_fewer_and_fewer_requests() -> None:
 
 
 def test_outage_pauses_all_of_many_domains() -> None:
-    with closing(World(0, {f"{n}.example" for n in range(100)}, lifetime_s=3600)) as world:
+    with closing(Simulation(0, {f"{n}.example" for n in range(100)}, lifetime_s=3600)) as world:
         world.authority.is_down = True
         world.run(600)
         assert 0 < len(world.authority.request_times) <= 8
 
 
 def test_unused_domain_is_forgotten_after_its_certificate_ends() -> None:
-    with closing(World(0, {"a.example"}, lifetime_s=60)) as world:
+    with closing(Simulation(0, {"a.example"}, lifetime_s=60)) as world:
         world.run(20)
         world.store.domains = set()
         run_without_expiry(world, 30, {"a.example"})
@@ -129,7 +129,7 @@ def test_unused_domain_is_forgotten_after_its_certificate_ends() -> None:
 
 def test_removed_domains_leave_room_for_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(orders, "CROWDED_CONFIGS", 10)
-    with closing(World(0, {"shop.example"}, lifetime_s=9000)) as world:
+    with closing(Simulation(0, {"shop.example"}, lifetime_s=9000)) as world:
         world.store.configs_max = 14
         world.run(20)
         for number in range(10):
@@ -140,7 +140,7 @@ def test_removed_domains_leave_room_for_renewals(monkeypatch: pytest.MonkeyPatch
 
 
 def test_idle_replicas_write_nothing() -> None:
-    with closing(World(0, DOMAINS, lifetime_s=3600)) as world:
+    with closing(Simulation(0, DOMAINS, lifetime_s=3600)) as world:
         world.run(30)
         lease = world.store.lease
         world.run(600)

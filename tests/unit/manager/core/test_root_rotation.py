@@ -28,7 +28,7 @@ def next_root(cluster: api.Cluster) -> roots.NewRoot:
     return roots.NewRoot(root, b"cross", b"key" + root, f"w{root}", f"m{root}")
 
 
-class World(Store):
+class RotationStore(Store):
     """A store with the managers m1, m2 and m3, and the workers w1 and w2."""
 
     def __init__(self) -> None:
@@ -79,11 +79,11 @@ class World(Store):
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> RotationStore:
+    return RotationStore()
 
 
-def test_rotation_waits_for_managers_and_ready_workers(world: World) -> None:
+def test_rotation_waits_for_managers_and_ready_workers(world: RotationStore) -> None:
     world.set_down("m3")
     world.set_down("w2")
     world.rotate()
@@ -103,21 +103,21 @@ def test_leader_ends_a_rotation_by_itself() -> None:
     assert [former.is_trusted for former in cluster.store.cluster().former_roots] == [False]
 
 
-def test_rotation_waits_until_a_removed_node_has_left_raft(world: World) -> None:
+def test_rotation_waits_until_a_removed_node_has_left_raft(world: RotationStore) -> None:
     assert not roots.is_leaving(world, "w1")
     world.commit(objects.delete_row(world.node("m3"), ""))
     with pytest.raises(InvalidRequest, match="would still receive the new key"):
         world.rotate()
 
 
-def test_rotation_has_a_readable_record(world: World) -> None:
+def test_rotation_has_a_readable_record(world: RotationStore) -> None:
     transaction = roots.begin_rotation(world, next_root, "anna", NOW_NS, force=False)
     record = audit.describe_transaction(world, api.Caller(method="RotateRoot"), transaction)
     assert record.action == "ca --rotate"
     assert record.details == "cluster: root key, worker token, manager token replaced"
 
 
-def test_fifth_rotation_names_whom_it_would_lock_out(world: World) -> None:
+def test_fifth_rotation_names_whom_it_would_lock_out(world: RotationStore) -> None:
     tokens = [api.Token(id="t1", root_id=root_id_of(b"1"), expires_at_ns=2 * NOW_NS)]
     world.add(api.User(id="u", spec={"annotations": {"name": "ci"}}, tokens=tokens))
     world.set_down("w2")
@@ -136,7 +136,7 @@ def test_fifth_rotation_names_whom_it_would_lock_out(world: World) -> None:
     assert [root.certificate_pem for root in world.cluster().former_roots] == b"5 4 3 2".split()
 
 
-def test_fifth_rotation_ignores_thief_and_expired_tokens(world: World) -> None:
+def test_fifth_rotation_ignores_thief_and_expired_tokens(world: RotationStore) -> None:
     tokens = [
         api.Token(id="expired", root_id=root_id_of(b"1"), expires_at_ns=NOW_NS),
         api.Token(id="newer", root_id=root_id_of(b"2"), expires_at_ns=2 * NOW_NS),
@@ -153,7 +153,7 @@ def test_fifth_rotation_ignores_thief_and_expired_tokens(world: World) -> None:
     world.steal("m3")
 
 
-def test_stolen_manager_leaves_before_keys_are_replaced(world: World) -> None:
+def test_stolen_manager_leaves_before_keys_are_replaced(world: RotationStore) -> None:
     world.add(api.Secret(id="s", spec={"annotations": {"name": "db"}}))
     world.add(api.Channel(id="ch", name="chat"))
     world.add(api.BackupTarget(id="b", name="offsite", secrets={"environment": {"KEY": "x"}}))
@@ -172,7 +172,7 @@ def test_stolen_manager_leaves_before_keys_are_replaced(world: World) -> None:
     )
 
 
-def test_former_manager_knew_what_existed_until_its_removal(world: World) -> None:
+def test_former_manager_knew_what_existed_until_its_removal(world: RotationStore) -> None:
     world.change(world.cluster(), spec={"auto_lock": False})
     world.add(api.Member(id="4", raft_id=4, node_id="w1", removed=True))
     times_by_id = {"valid": (0, 1), "expired": (0, 0), "later": (1, 2)}
@@ -189,13 +189,13 @@ def test_former_manager_knew_what_existed_until_its_removal(world: World) -> Non
     assert exposure == api.Exposure(tokens=["valid (ci)"])
 
 
-def test_manager_that_has_not_joined_raft_may_know_keys(world: World) -> None:
+def test_manager_that_has_not_joined_raft_may_know_keys(world: RotationStore) -> None:
     world.change(world.node("w1"), role=MANAGER)
     with pytest.raises(InvalidRequest, match="w1 was demoted, but would still receive"):
         world.steal("w1")
 
 
-def test_recently_stolen_nodes_are_found_again(world: World) -> None:
+def test_recently_stolen_nodes_are_found_again(world: RotationStore) -> None:
     for number in range(STOLEN_NODES_MAX + 1):
         world.add(api.Node(id=f"id{number}", description={"hostname": f"host{number}"}))
         world.steal(f"host{number}")
@@ -209,7 +209,7 @@ def test_recently_stolen_nodes_are_found_again(world: World) -> None:
         stolen.find_node_id(world, "host1")
 
 
-def test_only_a_worker_with_data_knew_keys_of_backups(world: World) -> None:
+def test_only_a_worker_with_data_knew_keys_of_backups(world: RotationStore) -> None:
     world.add(api.BackupTarget(id="b", name="far", secrets={"environment": {"KEY": "x"}}))
     status = api.BackupStatus(last={}, target_name="far", repository="db")
     world.add(api.VolumeRecord(id="r", name="d", node_id="w1", adopted=True, backup=status))
@@ -220,14 +220,14 @@ def test_only_a_worker_with_data_knew_keys_of_backups(world: World) -> None:
     assert world.get(api.VolumeRecord, "r").abandoned
 
 
-def test_only_manager_cannot_be_removed_as_stolen(world: World) -> None:
+def test_only_manager_cannot_be_removed_as_stolen(world: RotationStore) -> None:
     for raft_id in (2, 3):
         world.change(world.member(raft_id), removed=True)
     with pytest.raises(InvalidRequest, match="m1 is your only manager"):
         world.steal("m1")
 
 
-def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
+def test_stolen_worker_knew_only_its_tasks(world: RotationStore) -> None:
     for name, node_id in (("db", "w1"), ("web", "w2")):
         spec = api.ServiceSpec()
         spec.task.container.secrets.add(secret_id=name)
@@ -257,7 +257,7 @@ def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
     )
 
 
-def test_logs_say_once_that_nodes_were_removed(world: World) -> None:
+def test_logs_say_once_that_nodes_were_removed(world: RotationStore) -> None:
     world.steal("w1")
     world.steal("w2")
     status = api.TaskStatus(state=api.TASK_STATE_RUNNING)

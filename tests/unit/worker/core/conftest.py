@@ -51,7 +51,7 @@ class ManagerSide:
     reported: dict[str, list[api.TaskStatus]] = field(default_factory=dict)
 
 
-class World:
+class FakeNode:
     """A fake node that carries out the agent's effects, postponing the types in `held`."""
 
     def __init__(self, seed: int = 1) -> None:
@@ -448,15 +448,15 @@ class World:
 
 
 @pytest.fixture
-def world() -> World:
+def world() -> FakeNode:
     """Return a world with a connected agent that has no tasks."""
-    world = World()
+    world = FakeNode()
     world.start()
     world.settle()
     return world
 
 
 @pytest.fixture(scope="session")
-def new_world() -> Callable[[int], World]:
+def new_world() -> Callable[[int], FakeNode]:
     """Return a factory for worlds whose agent has not started yet."""
-    return World
+    return FakeNode

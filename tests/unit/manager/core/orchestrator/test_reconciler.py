@@ -121,7 +121,7 @@ def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
     assert cluster.store.node("b").role == api.NODE_ROLE_WORKER
 
 
-STORY = """
+SCRIPT = """
 from tests.support.cores.small_cluster import SmallCluster
 cluster = SmallCluster()
 for name in "abcd":
@@ -140,7 +140,7 @@ for task in cluster.store.tasks():
 def test_decisions_do_not_depend_on_hash_seed():
     told = [
         subprocess.run(
-            [sys.executable, "-c", STORY],
+            [sys.executable, "-c", SCRIPT],
             cwd=ROOT,
             env={**os.environ, "PYTHONHASHSEED": seed},
             capture_output=True,

@@ -95,7 +95,7 @@ class Machine:
         self.node.persisted(ready)
         return sent
 
-    def apply(self, world: World) -> None:
+    def apply(self, world: RandomNetwork) -> None:
         # A snapshot can be applied only after it has been written to disk.
         if not self.applies or (self.applies[0].snapshot is not None and self._unwritten()):
             return
@@ -117,7 +117,7 @@ class Machine:
         return any(write.snapshot is not None for write in self.writes)
 
 
-class World:
+class RandomNetwork:
     """The simulated machines and network, with checks of Raft's invariants."""
 
     def __init__(self, seed: int) -> None:
@@ -281,7 +281,7 @@ class World:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_nothing_committed_is_lost_or_changed(seed):
-    world = World(seed)
+    world = RandomNetwork(seed)
     for number in range(10_000):
         world.step()
         if number % 500 == 0:
@@ -293,7 +293,7 @@ def test_nothing_committed_is_lost_or_changed(seed):
 
 def test_a_seed_replays_exactly():
     def run() -> list[tuple[int, bytes]]:
-        world = World(99)
+        world = RandomNetwork(99)
         for _ in range(3000):
             world.step()
         return sorted(world.committed.values())

@@ -15,7 +15,7 @@ from swarm.model.messages import copy_with
 from swarm.model.project_files import sent_file_name
 
 
-class Cluster:
+class StackStore:
     def __init__(self) -> None:
         self.store = Store(check_mutation=True)
         self.ids = RandomIds(random.Random(1).getrandbits)
@@ -48,10 +48,10 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(monkeypatch) -> Cluster:
+def cluster(monkeypatch) -> StackStore:
     # With a short history, old secrets expire after a few deployments.
     monkeypatch.setattr(releases, "KEPT_RELEASES", 2)
-    return Cluster()
+    return StackStore()
 
 
 def spec(name, *, image="x", secrets=(), needs=()):

@@ -14,7 +14,7 @@ from swarm.model import volume_names
 from swarm.model.volume_names import VolumeNames
 
 
-class Cluster:
+class ServiceWithVolumes:
     """A cluster with one service, in which each revision mounts a different volume."""
 
     def __init__(self, *sources: str) -> None:
@@ -86,7 +86,7 @@ def test_bind_mounts_and_anonymous_volumes_have_no_name() -> None:
 
 
 def test_stopped_service_and_previous_spec_keep_volumes() -> None:
-    cluster = Cluster("long-ago", "before", "now")
+    cluster = ServiceWithVolumes("long-ago", "before", "now")
     named = volumes.referenced_names(cluster.view)
     assert [name in named for name in ("long-ago", "before", "now")] == [False, True, True]
     cluster.run("t1", "n1", revision=1)
@@ -94,13 +94,13 @@ def test_stopped_service_and_previous_spec_keep_volumes() -> None:
 
 
 def test_service_with_a_long_history_keeps_its_volume() -> None:
-    view = Cluster(*["old"] * 60, "now").view
+    view = ServiceWithVolumes(*["old"] * 60, "now").view
     assert view.services_to_prune()
     assert "now" in volumes.referenced_names(view)
 
 
 def test_tasks_of_removed_service_keep_their_volumes() -> None:
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     cluster.run("t1", "n1", desired=api.TASK_STATE_SHUTDOWN)
     cluster.view.delete(api.TABLE_SERVICE, "s")
     assert "data" in volumes.referenced_names(cluster.view)
@@ -108,7 +108,7 @@ def test_tasks_of_removed_service_keep_their_volumes() -> None:
 
 
 def test_volume_is_in_use_only_on_the_node_of_its_task() -> None:
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     cluster.run("t1", "n1")
     assert cluster.users("data", "n1") == "t1"
     assert cluster.users("data", "n2") == ""
@@ -116,7 +116,7 @@ def test_volume_is_in_use_only_on_the_node_of_its_task() -> None:
 
 
 def test_volume_of_stopped_service_is_in_use_on_all_nodes() -> None:
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     cluster.run("t1", "n1", state=api.TASK_STATE_SHUTDOWN, desired=api.TASK_STATE_SHUTDOWN)
     assert [cluster.users("data", node) for node in ("n1", "n2")] == ["service db"] * 2
 
@@ -126,7 +126,7 @@ def test_volume_of_stopped_service_is_in_use_on_all_nodes() -> None:
 )
 def test_pending_task_keeps_its_volume_in_use(node_id: str, state: api.TaskState) -> None:
     """A volume is in use by an unscheduled task, and by a failed task that awaits its restart."""
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     cluster.run("t1", node_id, state=state)
     assert cluster.users("data", "n1") == "t1"
 
@@ -134,7 +134,7 @@ def test_pending_task_keeps_its_volume_in_use(node_id: str, state: api.TaskState
 @pytest.mark.parametrize("is_chosen", [False, True])
 def test_anonymous_volume_is_needed_while_service_exists(is_chosen: bool) -> None:
     """`volume prune` must keep the data even while the service is scaled to 0."""
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     volume = api.NodeVolume(name="cafe", service_id="s", slot=1)
     cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=[volume])))
     if is_chosen:
@@ -151,7 +151,7 @@ def test_anonymous_volume_is_needed_while_service_exists(is_chosen: bool) -> Non
 
 
 def test_anonymous_volume_of_moved_slot_can_be_removed() -> None:
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     described = [api.NodeVolume(name=f"cafe{slot}", service_id="s", slot=slot) for slot in (1, 2)]
     cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=described)))
     cluster.run("t1", "n2")
@@ -176,7 +176,7 @@ def test_template_is_matched_without_backtracking(source: str, name: str, is_mou
 
 
 def test_spec_is_read_once_for_many_volumes(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster("data-{{.Task.Slot}}")
+    cluster = ServiceWithVolumes("data-{{.Task.Slot}}")
     for number in range(3):
         cluster.run(f"t{number}", "n1")
     read_spec = Mock(wraps=cluster.view.spec)
@@ -188,14 +188,14 @@ def test_spec_is_read_once_for_many_volumes(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_definition_is_in_use_by_a_task_on_any_node() -> None:
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     cluster.view.create(api.Node(id="n1"))
     cluster.run("t1", "n1")
     assert cluster.users("data", "") == "t1"
 
 
 def test_volumes_on_several_nodes_are_checked_separately() -> None:
-    cluster = Cluster("data")
+    cluster = ServiceWithVolumes("data")
     cluster.run("t1", "n1")
     places = [api.VolumePlace(name="data", node_id="n2"), api.VolumePlace(name="x", node_id="n1")]
     volumes.check_free(cluster.view, places)
