@@ -119,7 +119,7 @@ mutate: venv  ## list small bugs that no test notices: [IN=folder] [SINCE=branch
 
 .PHONY: torture
 torture: venv  ## kill real managers, cut them off and fill their disks, as root: [MANAGERS=5] [MINUTES=10] [SEED=S] [FAULTS=a,b] [OUT=folder]
-	@$(BIN)/python -m tests.extended.torture --managers $(or $(MANAGERS),3) --minutes $(or $(MINUTES),10) \
+	@$(BIN)/python -m tests.support.torture --managers $(or $(MANAGERS),3) --minutes $(or $(MINUTES),10) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(OUT),--out $(OUT))
 
 .PHONY: bench

@@ -11,6 +11,7 @@ from swarm.manager.core.transfers import backups, outcomes
 from swarm.manager.core.validate import visible_data
 from swarm.manager.core.volumes import anonymous
 from tests.support.stories.backups import BackupLostError
+from tests.support.stories.cluster import DAY_S, StoryCluster
 from tests.support.stories.commands import RULED_METHODS, Story, new_spec
 from tests.support.stories.growth import (
     check_bounded,
@@ -19,7 +20,6 @@ from tests.support.stories.growth import (
     finish_task,
 )
 from tests.support.stories.memory import DataDeletedError, DataHiddenError
-from tests.support.stories.world import DAY_S, StoryCluster
 
 METHODS_BY_REASON = {
     "It only reads.": """

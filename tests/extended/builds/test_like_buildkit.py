@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.extended.builds.cases import CASES, Client, CommandError, load_bases
-from tests.extended.builds.contents import Contents, list_differences
+from tests.support.builds.cases import CASES, Client, CommandError, load_bases
+from tests.support.builds.contents import Contents, list_differences
 from tests.support.docker import current_docker
 from tests.support.docker.cli import DockerCli
 from tests.support.docker.engine import CLASSIC_STORE, CONTAINERD_STORE, run_engine

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.extended.torture.hostile.run import Settings, attack
+from tests.support.torture.hostile.run import Settings, attack
 
 
 async def test_extreme_values_in_every_message_stop_nobody() -> None:

@@ -23,13 +23,14 @@ from tests.support.linux.leftovers import check_log
 from tests.support.needs import needs
 from tests.support.networks.callers import QUERY_TIMEOUT_S
 from tests.support.networks.lab import STATE, Lab, Node, Task, start_lab
+from tests.support.paths import ROOT
 from tests.support.waiting import WAIT_S
 
 pytestmark = needs("dockerd")
 
 ATTACK_S = 60
 HEARTBEAT_S = 1.0
-PROGRAM = Path(__file__).with_name("hostile") / "container.py"
+PROGRAM = ROOT / "tests/support/torture/hostile/container.py"
 LIMITED_SOCKETS = ("docker-read.sock", "docker-certificates.sock")
 MOUNTS = " ".join(
     f"--mount type=bind,src=/run/swarm/{name},dst=/sockets/{name}" for name in LIMITED_SOCKETS

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.extended.torture.plan import Kind
 from tests.support.needs import needs
 from tests.support.paths import ROOT
+from tests.support.torture.plan import Kind
 from tests.support.waiting import until
 
 pytestmark = needs("root", "ip")
@@ -32,7 +32,7 @@ def folder() -> Iterator[Path]:
 
 def start(folder: Path, *words: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.extended.torture", "--out", str(folder / "out"), *words],
+        [sys.executable, "-m", "tests.support.torture", "--out", str(folder / "out"), *words],
         cwd=ROOT,
         env={**os.environ, "TMPDIR": str(folder)},
         stdin=subprocess.DEVNULL,

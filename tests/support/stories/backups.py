@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.simulation.world.repositories import Snapshot
+from tests.support.stories.cluster import StoryCluster
 from tests.support.stories.memory import rows_in
-from tests.support.stories.world import StoryCluster
 
 
 class BackupLostError(AssertionError):

@@ -23,8 +23,8 @@ from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from tests.support.stories.backups import Backups
+from tests.support.stories.cluster import DAY_S, MANAGER, StoryCluster
 from tests.support.stories.memory import Memory
-from tests.support.stories.world import DAY_S, MANAGER, StoryCluster
 
 STACK = "app"
 # An update of two replicas ends in this time, and a silent node is down.

@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 from swarm import api
 from swarm.model.settings import SCHEDULE
+from tests.support.stories.cluster import StoryCluster
 from tests.support.stories.commands import new_spec
-from tests.support.stories.world import StoryCluster
 
 
 def check_bounded(

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.simulation.world.containers import Volume
-from tests.support.stories.world import DAY_S, StoryCluster
+from tests.support.stories.cluster import DAY_S, StoryCluster
 
 # docs/how-to/volumes.md promises to keep an anonymous volume this long after its service.
 KEPT_S = 7 * DAY_S

@@ -9,8 +9,8 @@ from swarm.manager.core.store.kinds import KINDS
 from swarm.manager.core.validate import images
 from swarm.simulation.world.agent_checks import CONFIG_MARK
 from swarm.simulation.world.containers import JOB_IMAGE, Volume
+from tests.support.stories.cluster import DAY_S, StoryCluster
 from tests.support.stories.commands import new_spec
-from tests.support.stories.world import DAY_S, StoryCluster
 
 AWAY = "n3"
 _BUILDS_PER_DAY = 10

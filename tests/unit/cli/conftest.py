@@ -48,7 +48,7 @@ class FakeClusterState:
     log_requests: list[api.ServiceLogsRequest] = field(default_factory=list)
     log_answers: list[api.ServiceLogsResponse] = field(default_factory=list)
     revision: int = 10
-    place: Callable[["Cluster", str], None] | None = None
+    place: Callable[["FakeClusterState", str], None] | None = None
     changed: threading.Condition = field(default_factory=threading.Condition)
 
     def bump(self, meta: api.Meta) -> None:

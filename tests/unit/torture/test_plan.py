@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.extended.torture.plan import CALM_S, STORM_S, Fault, Kind, at_once_max, draw
+from tests.support.torture.plan import CALM_S, STORM_S, Fault, Kind, at_once_max, draw
 
 SEEDS = range(40)
 

@@ -12,7 +12,7 @@ from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.storage.wal import Wal
 from swarm.node.state import StateFolder
 from swarm.security.encryption import open_encrypter
-from tests.extended.torture.replicas import compare
+from tests.support.torture.replicas import compare
 
 
 def disk(state_dir: Path, services: Sequence[str], commit: int) -> Path:

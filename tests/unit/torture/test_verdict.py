@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from swarm.simulation.linearizability import Op, Operation, Result
-from tests.extended.torture.clients import LAST_READER, REGISTERS
-from tests.extended.torture.verdict import judge
+from tests.support.torture.clients import LAST_READER, REGISTERS
+from tests.support.torture.verdict import judge
 
 KEY = REGISTERS[0]
 

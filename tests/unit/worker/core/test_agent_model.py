@@ -1,6 +1,6 @@
 """Randomised tests of the agent with any order of results, failures, crashes and assignments.
 
-conftest.World checks that a container starts only once, that intent is saved before acting, and
+`FakeNode` checks that a container starts only once, that intent is saved before acting, and
 that one agent's states never go back. At the end, the containers must match the assignments.
 """
 

@@ -19,7 +19,7 @@ from benchmarks.cluster import Cluster, NodeProcess, channel_to
 from benchmarks.network import Network
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
-from tests.extended.torture.disks import Disk
+from tests.support.torture.disks import Disk
 
 _LOOK_EVERY_S = 0.05
 _RESTART_AFTER_S = 1.0

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any
 
 from swarm.simulation.linearizability import Op, Operation, Result, TooComplexError, check
-from tests.extended.torture.clients import LAST_READER, REGISTERS
+from tests.support.torture.clients import LAST_READER, REGISTERS
 
 
 @dataclass(slots=True)

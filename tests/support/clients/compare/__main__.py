@@ -12,13 +12,13 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 
-from tests.extended.clients.compare.report import describe_differences
-from tests.extended.clients.compare.script import Part, Result, read_parts
-from tests.extended.clients.compare.sides import SIDES, machines_of
+from tests.support.clients.compare.report import describe_differences
+from tests.support.clients.compare.script import Part, Result, read_parts
+from tests.support.clients.compare.sides import SIDES, machines_of
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.extended.clients.compare")
+    parser = argparse.ArgumentParser(prog="python -m tests.support.clients.compare")
     parser.add_argument("name", help="day, manual, or the path of another command file")
     parser.add_argument(
         "--transcripts", type=Path, default=Path("build"), help="save each side's results here"

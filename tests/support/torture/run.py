@@ -14,13 +14,13 @@ from benchmarks.cluster import Cluster
 from benchmarks.network import Network
 from swarm import api
 from swarm.client import SwarmError
-from tests.extended.torture import replicas
-from tests.extended.torture.clients import LAST_READER, Clients, History, Session
-from tests.extended.torture.disks import Disk
-from tests.extended.torture.managers import Managers
-from tests.extended.torture.nemesis import Nemesis
-from tests.extended.torture.plan import CALM_S, Kind, draw
-from tests.extended.torture.verdict import Verdict, judge
+from tests.support.torture import replicas
+from tests.support.torture.clients import LAST_READER, Clients, History, Session
+from tests.support.torture.disks import Disk
+from tests.support.torture.managers import Managers
+from tests.support.torture.nemesis import Nemesis
+from tests.support.torture.plan import CALM_S, Kind, draw
+from tests.support.torture.verdict import Verdict, judge
 
 # Snapshots are frequent enough that a manager sometimes needs one to catch up.
 _SNAPSHOT_INTERVAL = 1000

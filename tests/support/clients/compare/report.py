@@ -6,7 +6,7 @@ import difflib
 import re
 from collections.abc import Iterator, Sequence
 
-from tests.extended.clients.compare.script import Result
+from tests.support.clients.compare.script import Result
 
 # Each row holds a regex and its replacement. They are applied in this order.
 _MASKS = (

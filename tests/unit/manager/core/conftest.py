@@ -1,4 +1,4 @@
-"""The cluster of the orchestrator's tests."""
+"""The small cluster on which the core's tests run the reconciler."""
 
 import pytest
 

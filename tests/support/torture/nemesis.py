@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from tests.extended.torture.managers import Managers
-from tests.extended.torture.plan import Fault, Kind
+from tests.support.torture.managers import Managers
+from tests.support.torture.plan import Fault, Kind
 
 _REFILL_EVERY_S = 0.2
 

@@ -57,12 +57,12 @@ def test_draining_node_takes_no_task_without_data_there(cluster) -> None:
         ("install", api.NodeSpec(availability=DRAIN), ""),
         (
             "install",
-            api.NodeSpec(availability=DRAIN, drain_with_volumes={"max_unavailable": 1}),
+            api.NodeSpec(availability=DRAIN, drain={"max_unavailable": 1}),
             "a",
         ),
         (
             "install",
-            api.NodeSpec(availability=DRAIN, drain_with_volumes={"stop_stateful": True}),
+            api.NodeSpec(availability=DRAIN, drain={"stop_stateful": True}),
             "",
         ),
     ],

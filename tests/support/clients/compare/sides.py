@@ -14,7 +14,7 @@ from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.oci.cgroup import CGROUPS
-from tests.extended.clients.compare.script import WORKING_FOLDER, Part
+from tests.support.clients.compare.script import WORKING_FOLDER, Part
 from tests.support.clients.docker_hub import TRUST, start_dns_server, start_docker_hub
 from tests.support.clients.nodes import INSTALL
 from tests.support.docker import current_docker

@@ -13,9 +13,9 @@ from swarm.node.errors import JoinError
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import KeyPair, create_request
 from swarm.security.node_keys import NodeBundle
-from tests.extended.torture.hostile.callers import Joiner, Sent, User, Worker
-from tests.extended.torture.hostile.health import Health
 from tests.support.loopback.daemons import Daemon, Daemons
+from tests.support.torture.hostile.callers import Joiner, Sent, User, Worker
+from tests.support.torture.hostile.health import Health
 
 _MANAGERS = 3
 _USERS_PER_MANAGER = 3

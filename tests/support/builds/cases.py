@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.extended.builds.contents import Contents, read_contents
+from tests.support.builds.contents import Contents, read_contents
 from tests.support.images.debian import write_debian_image
 from tests.support.needs import find_program
 

@@ -8,12 +8,12 @@ import json
 import random
 import sys
 
-from tests.extended.torture.hostile.run import Settings, attack
+from tests.support.torture.hostile.run import Settings, attack
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.extended.torture.hostile",
+        prog="python -m tests.support.torture.hostile",
         description="Send valid messages with extreme values to three real managers.",
     )
     parser.add_argument("--messages", type=int, default=100_000, help="how many (100,000)")

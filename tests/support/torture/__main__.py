@@ -11,9 +11,9 @@ import tempfile
 from pathlib import Path
 
 from benchmarks import processes
-from tests.extended.torture import isolation
-from tests.extended.torture.plan import Kind
-from tests.extended.torture.run import Settings, torture
+from tests.support.torture import isolation
+from tests.support.torture.plan import Kind
+from tests.support.torture.run import Settings, torture
 
 _NEEDED = ("unshare", "nsenter", "setpriv", "ip", "nft", "mount", "umount", "mkfs.ext4")
 
@@ -40,7 +40,7 @@ def _isolated(arguments: argparse.Namespace) -> int:
     folder.mkdir(parents=True, exist_ok=True)
     print(f"seed {seed}; history and logs in {folder}", flush=True)
     words = [*sys.argv[1:], "--seed", str(seed), "--out", str(folder)]
-    code = isolation.run_inside("tests.extended.torture", words)
+    code = isolation.run_inside("tests.support.torture", words)
     if code == 0 and arguments.out is None:
         shutil.rmtree(folder)
     return code
@@ -78,7 +78,7 @@ def _kinds(text: str) -> list[Kind]:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.extended.torture",
+        prog="python -m tests.support.torture",
         description="Real managers under real faults, and whether what their clients saw is "
         "linearizable. The last line is JSON; exit code 1 when something was wrong.",
     )

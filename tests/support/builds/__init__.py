@@ -1,0 +1,1 @@
+"""The Dockerfiles that our builder and BuildKit must turn into equal images."""
