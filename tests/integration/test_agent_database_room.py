@@ -10,22 +10,13 @@ import pytest
 
 from swarm.worker.core.events import Row
 from swarm.worker.database import Database, DatabaseError
-from tests.support.linux.disks import mount_tmpfs
+from tests.support.linux.disks import fill, mount_tmpfs
 
 
 @pytest.fixture
 def tiny_disk(tmp_path: Path) -> Iterator[Path]:
     with mount_tmpfs(tmp_path / "tiny", "512k") as disk:
         yield disk
-
-
-def fill(path: Path) -> None:
-    with path.open("wb", buffering=0) as handle:
-        try:
-            while True:
-                handle.write(b"\0" * 256)
-        except OSError:
-            pass
 
 
 def test_reserve_lasts_through_a_restart_on_a_full_disk(tmp_path: Path) -> None:

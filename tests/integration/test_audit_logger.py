@@ -8,9 +8,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.events import Tick
 from swarm.manager.manager import Manager
-from tests.support.loopback.one_manager import OneManager, manager
-
-__all__ = ["manager"]
+from tests.support.loopback.one_manager import OneManager
 
 
 async def test_leader_logs_record_before_it_answers(

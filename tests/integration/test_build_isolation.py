@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -28,7 +27,7 @@ from swarm.worker.network.router import Router
 from swarm.worker.runtime.oci.root import mount_file_system, unmount
 from swarm.worker.runtime.port import Identity, RuntimeRefused
 from tests.support.agent.builder import Builder, open_builder
-from tests.support.linux.leftovers import network_files_of
+from tests.support.linux.leftovers import list_processes_with, network_files_of
 from tests.support.needs import OCI, needs
 from tests.support.waiting import WAIT_S, until
 
@@ -177,14 +176,6 @@ async def test_step_cannot_replace_dev_null(node: Builder):
         await node.run_steps(steps)
     assert "safe" in node.output.splitlines()
     assert "can't have a mount at /dev/shm/a" in node.output
-
-
-def list_processes_with(word: str) -> list[Path]:
-    found: list[Path] = []
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        with suppress(OSError):
-            found += [path] if word.encode() in path.read_bytes() else []
-    return found
 
 
 async def test_cancelled_build_leaves_only_its_cache(

@@ -11,9 +11,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations import domains
 from swarm.gateways.certificates.orders import Progress
 from swarm.gateways.certificates.store import _describe
-from tests.support.loopback.one_manager import OneManager, manager
-
-__all__ = ["manager"]
+from tests.support.loopback.one_manager import OneManager
 
 FILE = "services:\n  web:\n    image: swarm/demo\n    scale: 0\n    x-domains: [a.org:80]\n"
 YEAR_2100_S = 4102444800

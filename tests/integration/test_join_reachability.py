@@ -16,9 +16,7 @@ from swarm.node.joining import join_cluster
 from swarm.node.reachability import Candidate
 from swarm.security.certificates import create_request
 from swarm.security.tls import join_channel
-from tests.support.loopback.one_manager import OneManager, manager, refused
-
-__all__ = ["manager"]
+from tests.support.loopback.one_manager import OneManager, refused
 
 
 async def join(manager: OneManager, advertise_host: str) -> None:

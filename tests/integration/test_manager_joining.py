@@ -40,10 +40,8 @@ from swarm.security.tls import (
     node_server_credentials,
 )
 from swarm.security.tokens import generate_token
-from tests.support.loopback.one_manager import OneManager, manager, refused
+from tests.support.loopback.one_manager import OneManager, refused
 from tests.support.users import ROOT
-
-__all__ = ["manager"]
 
 GET_ROOT = "/swarm.api.v1.Join/GetRootCertificate"
 

@@ -45,15 +45,13 @@ from swarm.security.certificates import (
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.user_tokens import format_token, parse_token
-from tests.support.loopback.one_manager import OneManager, a_service, manager, refused
+from tests.support.loopback.one_manager import OneManager, a_service, refused
 from tests.support.users import ROOT
 from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
 
-
-__all__ = ["manager"]
 
 FOR_ROOT = ((FORWARDED_FOR, ROOT.SerializeToString()),)
 

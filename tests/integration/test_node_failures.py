@@ -5,9 +5,10 @@ Acknowledged writes must survive, and tasks must keep running.
 
 from pathlib import Path
 
+from tests.support.linux.disks import fill
 from tests.support.loopback.daemon_calls import processes, refused, service_names
 from tests.support.loopback.daemons import Daemons, leader_of, settled
-from tests.support.loopback.small_node import fill, small_disk
+from tests.support.loopback.small_node import small_disk
 from tests.support.waiting import until
 
 __all__ = ["small_disk"]

@@ -47,7 +47,7 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
-from tests.support.agent.runtimes import make_run
+from tests.support.agent.runtimes import first_line, make_run
 from tests.support.images.database import DATABASE, write_database_image
 from tests.support.needs import OCI, require
 from tests.support.waiting import until
@@ -108,13 +108,6 @@ async def runtime(node: Node):
 
 async def output(runtime: Runtime, task_id: str, **how: object) -> list[tuple[str, bytes]]:
     return [(line.stream, line.data) async for line in runtime.logs(task_id, LogQuery(**how))]  # type: ignore[arg-type]
-
-
-async def first_line(runtime: Runtime, task_id: str) -> bytes:
-    async with contextlib.aclosing(runtime.logs(task_id, LogQuery(follow=True))) as lines:
-        async for line in lines:
-            return line.data
-    raise AssertionError("the task wrote nothing")
 
 
 def laid_secrets(task_id: str) -> list[Path]:

@@ -32,7 +32,7 @@ from swarm.worker.runtime.port import (
     TaskRun,
 )
 from swarm.worker.runtime.processes import ProcessId, wait_gone
-from tests.support.agent.runtimes import make_run
+from tests.support.agent.runtimes import first_line, make_run
 from tests.support.needs import OCI, needs, require
 from tests.support.waiting import WAIT_S
 
@@ -75,13 +75,6 @@ def traces(identity: Identity, folder: Path) -> list[str]:
 async def output(runtime: OciRuntime, task_id: str) -> str:
     lines = runtime.logs(task_id, LogQuery(streams=("stdout",)))
     return b"".join([line.data async for line in lines]).decode()
-
-
-async def first_line(runtime: OciRuntime, task_id: str) -> bytes:
-    async with contextlib.aclosing(runtime.logs(task_id, LogQuery(follow=True))) as lines:
-        async for line in lines:
-            return line.data
-    raise AssertionError("the task wrote nothing")
 
 
 async def test_task_without_networks_has_only_loopback(runtime: OciRuntime):

@@ -31,7 +31,7 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
-from tests.support.agent.runtimes import make_run
+from tests.support.agent.runtimes import first_line, make_run
 from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S
@@ -56,12 +56,6 @@ def task_dir(tmp_path: Path, task_id: str) -> TaskDir:
 
 async def output(runtime: ProcessRuntime, task_id: str, **how: object) -> list[tuple[str, bytes]]:
     return [(line.stream, line.data) async for line in runtime.logs(task_id, LogQuery(**how))]  # type: ignore[arg-type]
-
-
-async def first_line(runtime: ProcessRuntime, task_id: str) -> bytes:
-    async for line in runtime.logs(task_id, LogQuery(follow=True)):
-        return line.data
-    raise AssertionError("the task wrote nothing")
 
 
 async def test_probe_runs_a_process_and_leaves_nothing(runtime: ProcessRuntime, tmp_path: Path):

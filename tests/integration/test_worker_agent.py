@@ -20,12 +20,8 @@ from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherS
 from swarm.local.tasks import remove_all
 from swarm.security.certificates import (
     Role,
-    create_request,
     create_root,
-    issue_node_certificate,
-    key_id_of_request,
 )
-from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import peer_from_auth_context
 from swarm.security.tls import manager_channel, node_server_credentials
 from swarm.worker.agent import Agent, AgentDependencies
@@ -35,6 +31,7 @@ from swarm.worker.database import Database, DatabaseError
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import HealthStatus, RuntimeFailed, RuntimeRefused
 from tests.support.agent.routes import build_routes
+from tests.support.bundles import issue_bundle
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
 
@@ -200,24 +197,10 @@ class AgentProcess:
             await self.end(self.process.kill)
 
 
-def bundle(root, role):
-    request = create_request()
-    node_id = key_id_of_request(request.csr_pem)
-    certificate = issue_node_certificate(
-        root,
-        request.csr_pem,
-        node_id=node_id,
-        cluster_id=CLUSTER,
-        role=role,
-        now=datetime.now(UTC),
-    )
-    return NodeBundle(request.key_pem, certificate, root.certificate_pem)
-
-
 @pytest.fixture
 async def dispatcher():
     root = create_root(CLUSTER, now=datetime.now(UTC))
-    manager = bundle(root, Role.MANAGER)
+    manager = issue_bundle(root, Role.MANAGER, CLUSTER)
     server = grpc.aio.server()
     servicer = Dispatcher()
     add_DispatcherServicer_to_server(servicer, server)
@@ -231,7 +214,7 @@ async def dispatcher():
 
 @pytest.fixture
 async def agent(dispatcher, tmp_path):
-    worker = bundle(dispatcher.root, Role.WORKER)
+    worker = issue_bundle(dispatcher.root, Role.WORKER, CLUSTER)
     agent = AgentProcess(
         {
             "state_dir": str(tmp_path / "worker"),
@@ -394,7 +377,12 @@ async def test_role_renewal_and_managers(dispatcher, agent, tmp_path):
     dispatcher.send(dispatcher._info())
     await agent.until_event("role")
     assert {"event": "role", "role": "manager"} in agent.events
-    agent.say({"cmd": "renewed", "bundle": bundle(dispatcher.root, Role.MANAGER).to_texts()})
+    agent.say(
+        {
+            "cmd": "renewed",
+            "bundle": issue_bundle(dispatcher.root, Role.MANAGER, CLUSTER).to_texts(),
+        }
+    )
     await agent.until_event("session", 2)
     assert [caller.role for caller in dispatcher.callers] == [Role.WORKER, Role.MANAGER]
     agent.say({"cmd": "managers", "addresses": ["127.0.0.1:1", dispatcher.address]})
@@ -406,7 +394,7 @@ async def test_role_renewal_and_managers(dispatcher, agent, tmp_path):
 @pytest.fixture
 async def fake(dispatcher, tmp_path):
     """Run an agent inside the test process, with the fake runtime."""
-    worker = bundle(dispatcher.root, Role.WORKER)
+    worker = issue_bundle(dispatcher.root, Role.WORKER, CLUSTER)
     runtime = FakeRuntime()
     database = Database(tmp_path / "agent.db")
     surroundings = AgentDependencies(

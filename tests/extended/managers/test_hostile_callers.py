@@ -14,6 +14,7 @@ from swarm.model.networks import JOIN_PORT
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import create_request
 from swarm.security.tls import manager_channel
+from tests.support.hostile.extreme_messages import described
 from tests.support.loopback.daemons import CALL_TIMEOUT_S, Daemons
 
 MIB = 1 << 20
@@ -32,8 +33,8 @@ async def test_huge_node_description_stops_no_manager() -> None:
         async def messages() -> AsyncIterator[api.AgentMessage]:
             yield api.AgentMessage(hello={})  # type: ignore[arg-type]
             for number in range(10):
-                yield _described(MIB, number)
-            yield _described(20 * MIB, 10)
+                yield described(MIB, number)
+            yield described(20 * MIB, 10)
 
         async with manager_channel(f"{first.address}:{JOIN_PORT + 1}", bundle) as channel:
             call = DispatcherStub(channel).Session(messages())
@@ -55,10 +56,3 @@ async def test_huge_node_description_stops_no_manager() -> None:
 async def _drain(call: grpc.aio.StreamStreamCall[api.AgentMessage, api.ManagerMessage]) -> None:
     async for _ in call:
         pass
-
-
-def _described(size: int, number: int) -> api.AgentMessage:
-    message = api.AgentMessage()
-    message.description.hostname = f"h{number}"
-    message.description.engine.labels["x"] = "x" * size
-    return message

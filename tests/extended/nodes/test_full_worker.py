@@ -4,8 +4,9 @@ from pathlib import Path
 
 from swarm import api
 from swarm.model.conditions import is_blocked
+from tests.support.linux.disks import fill
 from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
-from tests.support.loopback.small_node import fill, small_disk
+from tests.support.loopback.small_node import small_disk
 from tests.support.waiting import until
 
 __all__ = ["small_disk"]

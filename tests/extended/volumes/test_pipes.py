@@ -10,7 +10,6 @@ import shutil
 import subprocess
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +18,7 @@ import pytest
 from swarm import api
 from swarm.security.certificates import Role
 from tests.support.linux.disks import mount_tmpfs
+from tests.support.linux.leftovers import list_processes_with
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
 from tests.support.volumes.odd_files import MIB, describe_tree
@@ -40,15 +40,6 @@ def write_large(path: Path, size_mib: int) -> None:
     randbytes = random.Random(size_mib).randbytes
     with path.open("wb") as file:
         file.writelines(randbytes(MIB) for _ in range(size_mib))
-
-
-def list_programs(text: str) -> list[Path]:
-    """Return the processes whose command line has this text."""
-    found: list[Path] = []
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        with suppress(OSError):
-            found += [path] if text.encode() in path.read_bytes() else []
-    return found
 
 
 async def wait_for(condition: Callable[[], object]) -> None:
@@ -93,9 +84,9 @@ async def test_cancelled_pass_leaves_no_program_and_is_repeated(
     await wait_for(lambda: any((tmp_path / "new").rglob(".large.*")))
     if side == "sender":
         await old.cancel(sending)
-        assert not list_programs(str(tmp_path / "old"))
+        assert not list_processes_with(str(tmp_path / "old"))
     await new.cancel(receiving)
-    assert not list_programs(str(tmp_path / "new"))
+    assert not list_processes_with(str(tmp_path / "new"))
     error = (await old.wait(sending)).error
     assert error in ("The step was cancelled.", "Node new: The transfer has ended there.")
     assert await send(old, new, DATA) == ""
@@ -125,7 +116,7 @@ async def test_sender_waits_for_the_step_and_notices_a_silent_peer(nodes: StepNo
     new.start(DATA, receive={"peer_node_id": old.id})
     async with asyncio.timeout(30):
         assert "The connection to node new has broken" in (await old.wait(sending)).error
-        await wait_for(lambda: not list_programs(f"{TRANSFER}/staging"))
+        await wait_for(lambda: not list_processes_with(f"{TRANSFER}/staging"))
     proxy.close()
     for writer in connections:
         writer.transport.abort()

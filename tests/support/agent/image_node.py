@@ -9,7 +9,6 @@ import asyncio
 import hashlib
 import json
 import sys
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,6 @@ from swarm.security.certificates import (
     KeyPair,
     Role,
     create_request,
-    issue_node_certificate,
     key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
@@ -30,17 +28,13 @@ from swarm.worker.api.image_peers import ImagePeer
 from swarm.worker.api.server import AgentServer
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.store import ImageStore
+from tests.support.bundles import issue_bundle
 from tests.support.fakes.runtime import FakeRuntime
 
 
 def a_node_bundle(root: KeyPair, role: Role = Role.WORKER) -> tuple[str, NodeBundle]:
-    request = create_request()
-    node_id = key_id_of_request(request.csr_pem)
-    certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=node_id, cluster_id="cluster", role=role,
-        now=datetime.now(UTC),
-    )  # fmt: skip
-    return node_id, NodeBundle(request.key_pem, certificate, root.certificate_pem)
+    keys = create_request()
+    return key_id_of_request(keys.csr_pem), issue_bundle(root, role, "cluster", keys=keys)
 
 
 def say(**line: object) -> None:

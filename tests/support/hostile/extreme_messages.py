@@ -141,3 +141,10 @@ class Transactions:
 
     def rows(self) -> list[tuple[int, StoreObject]]:
         return [(table, row) for table in TABLES for row in self.store._rows[table].values()]
+
+
+def described(size: int, number: int = 0) -> api.AgentMessage:
+    message = api.AgentMessage()
+    message.description.hostname = f"h{number}"
+    message.description.engine.labels["x"] = "x" * size
+    return message

@@ -2,7 +2,7 @@
 
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.support.needs import require
@@ -35,3 +35,11 @@ def mount_image(folder: Path, kind: str) -> Iterator[Path]:
     finally:
         subprocess.run(["umount", folder], check=True)
         image.unlink()
+
+
+def fill(path: Path) -> None:
+    with path.open("wb", buffering=0) as handle:
+        for size in (1 << 20, 256):
+            with suppress(OSError):
+                while True:
+                    handle.write(bytes(size))

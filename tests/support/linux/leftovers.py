@@ -113,3 +113,12 @@ def network_files_of(identity: Identity) -> list[Path]:
 def mounts_of(folder: Path) -> list[str]:
     lines = Path("/proc/self/mountinfo").read_text().splitlines()
     return [line for line in lines if str(folder) in line]
+
+
+def list_processes_with(text: str) -> list[Path]:
+    """Return the processes whose command line has this text."""
+    found: list[Path] = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            found += [path] if text.encode() in path.read_bytes() else []
+    return found

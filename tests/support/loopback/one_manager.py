@@ -4,7 +4,6 @@ import asyncio
 import os
 import secrets
 from collections.abc import AsyncIterator
-from datetime import UTC, datetime
 from pathlib import Path
 
 import grpc
@@ -26,14 +25,13 @@ from swarm.security.certificates import (
     KeyPair,
     Role,
     create_request,
-    issue_node_certificate,
-    key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import (
     manager_channel,
 )
 from swarm.security.user_tokens import format_token
+from tests.support.bundles import issue_bundle
 from tests.support.users import ROOT
 from tests.support.waiting import WAIT_S
 
@@ -99,16 +97,7 @@ class OneManager:
 
     def forge(self, root: KeyPair, node_id: str = "") -> NodeBundle:
         """Return a manager's certificate for a new key, as a thief of `root` can make it."""
-        keys = create_request()
-        certificate = issue_node_certificate(
-            root,
-            keys.csr_pem,
-            node_id=node_id or key_id_of_request(keys.csr_pem),
-            cluster_id=self.state.cluster_id,
-            role=Role.MANAGER,
-            now=datetime.now(UTC),
-        )
-        return NodeBundle(keys.key_pem, certificate, root.certificate_pem)
+        return issue_bundle(root, Role.MANAGER, self.state.cluster_id, node_id)
 
     async def rotate_root(self) -> None:
         """Rotate the root, and report in the agents' place that all nodes have renewed."""

@@ -92,17 +92,3 @@ def small_disk(daemons: Daemons) -> Iterator[Path]:
         yield folder
         for one in daemons.all:
             one.stop_hard()
-
-
-def fill(path: Path) -> None:
-    with path.open("wb", buffering=0) as handle:
-        try:
-            while True:
-                handle.write(b"\0" * (1 << 20))
-        except OSError:
-            pass
-        try:
-            while True:
-                handle.write(b"\0" * 256)
-        except OSError:
-            pass

@@ -21,11 +21,11 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
-    issue_node_certificate,
     key_id_of_request,
 )
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle
+from tests.support.bundles import issue_bundle
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
@@ -34,15 +34,7 @@ KEYS = create_request()
 
 
 def bundle_of(role: Role) -> NodeBundle:
-    certificate = issue_node_certificate(
-        ROOT,
-        KEYS.csr_pem,
-        node_id=key_id_of_request(KEYS.csr_pem),
-        cluster_id="c1",
-        role=role,
-        now=datetime.now(UTC),
-    )
-    return NodeBundle(KEYS.key_pem, certificate, ROOT.certificate_pem)
+    return issue_bundle(ROOT, role, "c1", keys=KEYS)
 
 
 @pytest.fixture

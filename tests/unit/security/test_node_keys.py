@@ -13,16 +13,13 @@ from swarm.security import certificates
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle, NodeKeys
+from tests.support.bundles import issue_bundle
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 
 
 def bundle(root: certificates.KeyPair, request: certificates.Request | None = None) -> NodeBundle:
-    request = request or certificates.create_request()
-    certificate = certificates.issue_node_certificate(
-        root, request.csr_pem, node_id="n1", cluster_id="c1", role=Role.MANAGER, now=NOW
-    )
-    return NodeBundle(request.key_pem, certificate, root.certificate_pem)
+    return issue_bundle(root, Role.MANAGER, "c1", "n1", request, NOW)
 
 
 def test_new_folder_has_no_keys(tmp_path: Path) -> None:

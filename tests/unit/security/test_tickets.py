@@ -11,23 +11,17 @@ from swarm.security.certificates import (
     KeyPair,
     Role,
     create_request,
-    issue_node_certificate,
-    key_id_of_request,
 )
 from swarm.security.errors import AccessDenied
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import TICKET_LIFETIME, TicketCheck, issue_ticket
+from tests.support.bundles import issue_bundle
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def a_node(root: KeyPair, role: Role, cluster: str = "c1") -> NodeBundle:
-    request = create_request()
-    certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=key_id_of_request(request.csr_pem), cluster_id=cluster,
-        role=role, now=NOW,
-    )  # fmt: skip
-    return NodeBundle(request.key_pem, certificate, root.certificate_pem)
+    return issue_bundle(root, role, cluster, now=NOW)
 
 
 def test_member_ticket_is_valid_for_ten_minutes(root: KeyPair) -> None:

@@ -19,6 +19,7 @@ from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Peer, peer_from_auth_context
+from tests.support.bundles import issue_bundle
 from tests.support.waiting import WAIT_S
 
 NOW = datetime.now(UTC)
@@ -44,11 +45,7 @@ class Service(join_pb2_grpc.JoinServicer):
 
 
 def bundle(root: certificates.KeyPair, node_id: str, role: Role = Role.MANAGER) -> NodeBundle:
-    request = certificates.create_request()
-    certificate = certificates.issue_node_certificate(
-        root, request.csr_pem, node_id=node_id, cluster_id="c1", role=role, now=NOW
-    )
-    return NodeBundle(request.key_pem, certificate, root.certificate_pem)
+    return issue_bundle(root, role, "c1", node_id, now=NOW)
 
 
 @asynccontextmanager

@@ -8,9 +8,8 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.validate import node, objects
 from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from swarm.model.messages import copy_with
-from tests.support.cores.blog import Blog
 from tests.support.cores.data_cluster import DataCluster, db
-from tests.support.cores.transfers import add_target, skip_hours
+from tests.support.cores.transfers import Blog, add_target, skip_hours
 
 
 def make_old(cluster):

@@ -16,6 +16,7 @@ from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import service
 from swarm.model.limits import ENTRY_BYTES_MAX, TIME_NS_MAX
 from tests.support.cores.managers import new_core
+from tests.support.hostile.extreme_messages import described
 
 NOW_NS = 1_800_000_000 * 10**9
 WORKER = "w"
@@ -98,13 +99,6 @@ class Leader:
 @pytest.fixture
 def leader() -> Leader:
     return Leader()
-
-
-def described(size: int, number: int = 0) -> api.AgentMessage:
-    message = api.AgentMessage()
-    message.description.hostname = f"h{number}"
-    message.description.engine.labels["x"] = "x" * size
-    return message
 
 
 def reported(task: api.Task, state: int, err: str = "", at_ns: int = 1) -> api.AgentMessage:

@@ -16,6 +16,7 @@ from swarm.manager.core.recovery import (
 from swarm.manager.core.store import Store, StoreObject
 from swarm.manager.core.store.kinds import TABLES
 from swarm.manager.core.store.objects import wrap
+from tests.support.cores.store import create_rows
 
 NOW_NS = 1_800_000_000 * 10**9
 GROUP = api.ConfState(voters=[1, 2])
@@ -43,10 +44,7 @@ def begun() -> Store:
         a_member(1, "a"),
         a_member(2, "b"),
     ]
-    store = Store(check_mutation=True)
-    changes = [api.Change(create=wrap(row)) for row in rows]
-    store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
-    return store
+    return create_rows(Store(check_mutation=True), *rows)
 
 
 def normal(index: int, *rows: StoreObject, expected: int = 0, term: int = 2) -> api.Entry:

@@ -3,16 +3,15 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.dispatcher.sessions import Sessions
-from swarm.manager.core.store import Draft, Store
+from swarm.manager.core.store import Store
+from tests.support.cores.store import SessionStore
 
 
-class Manager:
+class Manager(SessionStore):
     """A store with services `one` (secret k1, config c1), `both` (k1, k2) and `none`."""
 
     def __init__(self):
-        self.store, self.sessions = Store(check_mutation=True), Sessions()
-        self.index, self.now = 0, 10.0
+        super().__init__()
         self.create(api.Cluster(id="c", incarnation=1))
         for name in "ab":
             self.create(api.Node(id=name, status=api.NodeStatus(state=2)))
@@ -42,35 +41,13 @@ class Manager:
         row.registry_auth = login
         self.write(lambda draft: draft.replace(row))
 
-    def apply(self, transactions):
-        self.index += 1
-        applied = self.store.apply(self.index, 1, api.LogPayload(transactions=transactions))
-        self.sessions.apply_changes(applied.changes, self.store, self.now)
-
-    def write(self, change):
-        draft = Draft(self.store)
-        change(draft)
-        self.apply(draft.transactions())
-
-    def create(self, row):
-        self.write(lambda draft: draft.create(row))
-
     def task(self, key, service, node="a"):
         task = api.Task(id=key, service_id=service, slot=1, node_id=node, revision=1)
         task.desired_state, task.status.state = api.TASK_STATE_RUNNING, api.TASK_STATE_ASSIGNED
         self.create(task)
 
     def ends(self, key):
-        status = api.TaskStatus(state=api.TASK_STATE_COMPLETE, timestamp_ns=9)
-        self.apply(
-            [
-                api.Transaction(
-                    changes=[
-                        api.Change(task_status=api.TaskStatusChange(task_id=key, status=status))
-                    ]
-                )
-            ]
-        )
+        self.status(key, api.TASK_STATE_COMPLETE, at=9)
 
     def stop(self, key):
         task = api.Task()

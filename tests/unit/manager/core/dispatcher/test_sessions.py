@@ -4,21 +4,19 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.dispatcher import sessions
-from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S, Sessions
-from swarm.manager.core.store import Draft, Store
+from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S
+from swarm.manager.core.store import Store
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.messages import copy_with
 from swarm.model.roots import root_id_of
+from tests.support.cores.store import SessionStore
 
 
-class Manager:
-    """A store whose changes are passed to agent sessions."""
+class Manager(SessionStore):
+    """A store with the nodes a and b, and the services web and db."""
 
     def __init__(self):
-        self.store = Store(check_mutation=True)
-        self.sessions = Sessions()
-        self.index = 0
-        self.now = 10.0
+        super().__init__()
         self.create(api.Cluster(id="c", incarnation=3, root_certificate_pem=b"root"))
         for name in "ab":
             self.create(api.Node(id=name, status=api.NodeStatus(state=2)))
@@ -31,19 +29,6 @@ class Manager:
             self.create(
                 api.ServiceRevision(id=f"{service}.1", service_id=service, revision=1, spec=spec)
             )
-
-    def apply(self, transactions):
-        self.index += 1
-        applied = self.store.apply(self.index, 1, api.LogPayload(transactions=transactions))
-        self.sessions.apply_changes(applied.changes, self.store, self.now)
-
-    def write(self, change):
-        draft = Draft(self.store)
-        change(draft)
-        self.apply(draft.transactions())
-
-    def create(self, obj):
-        self.write(lambda draft: draft.create(obj))
 
     def change(self, obj, **fields):
         new = type(obj)()
@@ -64,11 +49,6 @@ class Manager:
             status=api.TaskStatus(state=state),
         )
         self.create(task)
-
-    def status(self, key, state, at=1, **fields):
-        status = api.TaskStatus(state=state, timestamp_ns=at, **fields)
-        change = api.TaskStatusChange(task_id=key, status=status)
-        self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
 
     def open(self, node="a", session="s", incarnation=0, revision=0):
         hello = api.SessionHello(incarnation=incarnation, store_version=revision)

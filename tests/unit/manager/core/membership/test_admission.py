@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.manager.core.membership.admission import peer_rejection
 from swarm.manager.core.store import Store
-from swarm.manager.core.store.objects import wrap
+from tests.support.cores.store import create_rows
 
 
 def a_store(incarnation: int) -> Store:
@@ -12,10 +12,7 @@ def a_store(incarnation: int) -> Store:
         api.Member(id="1", raft_id=1, node_id="a"),
         api.Member(id="2", raft_id=2, node_id="b", removed=True),
     )
-    store = Store()
-    changes = [api.Change(create=wrap(row)) for row in rows]
-    store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
-    return store
+    return create_rows(Store(), *rows)
 
 
 def test_members_of_this_cluster_are_accepted() -> None:

@@ -10,15 +10,9 @@ from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import objects, service
 from swarm.model.limits import TASKS_PER_NODE_MAX
+from tests.support.cores.store import commit
 
 IDS = RandomIds(random.Random(1).getrandbits)
-
-
-def apply(store: Store, transaction: api.Transaction) -> None:
-    (result,) = store.apply(
-        store.applied_index + 1, 1, api.LogPayload(transactions=[transaction])
-    ).results
-    assert not result.message
 
 
 def wanting(store: Store, name: str, replicas: int = 0, completions: int = 0) -> api.Transaction:
@@ -34,7 +28,7 @@ def wanting(store: Store, name: str, replicas: int = 0, completions: int = 0) ->
 
 def test_tasks_of_all_services_have_a_limit_together() -> None:
     store = Store()
-    apply(store, wanting(store, "a", replicas=TASKS_PER_NODE_MAX - 10))
+    commit(store, wanting(store, "a", replicas=TASKS_PER_NODE_MAX - 10))
     assert check_capacity(store, wanting(store, "b", replicas=10)) is None
     assert "Ask for fewer replicas" in (
         check_capacity(store, wanting(store, "b", replicas=11)) or ""
@@ -43,7 +37,7 @@ def test_tasks_of_all_services_have_a_limit_together() -> None:
     assert "Ask for fewer replicas" in (check_capacity(store, job) or "")
     found = store.service_by_name("a")
     assert found is not None
-    apply(store, objects.remove(store, api.Service, found.id, ""))
+    commit(store, objects.remove(store, api.Service, found.id, ""))
     assert store.tasks_of_specs == 0
     assert check_capacity(store, job) is None
 
@@ -52,7 +46,7 @@ def test_store_may_grow_with_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store()
     monkeypatch.setattr(capacity, "STORE_BYTES_MAX", 0)
     assert check_capacity(store, wanting(store, "a")) is not None
-    apply(store, api.Transaction(changes=[api.Change(create=wrap(api.Node(id="n1")))]))
+    commit(store, api.Transaction(changes=[api.Change(create=wrap(api.Node(id="n1")))]))
     assert check_capacity(store, wanting(store, "a")) is None
 
 
@@ -63,7 +57,7 @@ def test_full_store_accepts_only_removals(monkeypatch: pytest.MonkeyPatch) -> No
     create = api.Transaction(changes=[api.Change(create=wrap(row))])
     monkeypatch.setattr(capacity, "STORE_BYTES_MAX", 150_000)
     assert check_capacity(store, create) is None
-    apply(store, create)
+    commit(store, create)
     other = api.Config(id="c2")
     other.CopyFrom(row)
     other.id, other.spec.annotations.name = "c2", "two"
@@ -78,7 +72,7 @@ def test_full_store_accepts_only_removals(monkeypatch: pytest.MonkeyPatch) -> No
 def test_cluster_beyond_its_limit_may_still_scale_down() -> None:
     """The limit falls when a node is removed."""
     store = Store()
-    apply(store, wanting(store, "a", replicas=TASKS_PER_NODE_MAX + 10))
+    commit(store, wanting(store, "a", replicas=TASKS_PER_NODE_MAX + 10))
     (row,) = store.services()
     for replicas, fits in ((9, True), (10, True), (11, False)):
         revision = api.ServiceRevision(service_id=row.id)

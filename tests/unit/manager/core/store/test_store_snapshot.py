@@ -57,10 +57,6 @@ def test_the_header_comes_first() -> None:
         Restoration().finish()
 
 
-# An object of an unknown type, as a newer version might write it.
-NEWER = api.Object.FromString(b"\xf2\x7f\x00")
-
-
 @pytest.mark.parametrize(
     "piece",
     [

@@ -9,10 +9,17 @@ from swarm.manager.core.validate.stack_backups import list_sets
 from swarm.model.messages import copy_with
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
-from tests.support.cores.blog import Blog, has_action
 from tests.support.cores.data_cluster import db
 from tests.support.cores.placement import labelled
-from tests.support.cores.transfers import add_target, begin, list_problems, row_of, skip_hours
+from tests.support.cores.transfers import (
+    Blog,
+    add_target,
+    begin,
+    has_action,
+    list_problems,
+    row_of,
+    skip_hours,
+)
 from tests.support.cores.volume_records import add_rows, record
 
 EVERYTHING = ["_cluster", "g_db", "g_web"]

@@ -7,9 +7,15 @@ from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.model import settings
 from swarm.model.messages import copy_with
 from swarm.model.stacks import anonymous_volume_labels
-from tests.support.cores.blog import Blog, has_action, with_services
 from tests.support.cores.data_cluster import db
-from tests.support.cores.transfers import add_target, begin, skip_hours
+from tests.support.cores.transfers import (
+    Blog,
+    add_target,
+    begin,
+    has_action,
+    skip_hours,
+    with_services,
+)
 
 
 def step_at(blog: Blog, action: str):

@@ -5,9 +5,8 @@ import pytest
 from swarm import api
 from swarm.manager.core.transfers.turns import waits_for
 from swarm.model.transfers import gate_report_id, has_ended
-from tests.support.cores.blog import Blog, has_action, with_services
 from tests.support.cores.data_cluster import db
-from tests.support.cores.transfers import begin, row_of, skip_hours
+from tests.support.cores.transfers import Blog, begin, has_action, row_of, skip_hours, with_services
 
 PAUSE, RESUME, UPLOAD = api.BACKUP_STAGE_PAUSE, api.BACKUP_STAGE_RESUME, api.BACKUP_STAGE_UPLOAD
 

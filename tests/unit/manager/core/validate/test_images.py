@@ -15,6 +15,7 @@ from swarm.manager.core.validate import images, objects, service
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.runtimes import PROCESS_RUNTIME
+from tests.support.cores.store import commit, try_commit
 
 A, B = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 CONFIG = "sha256:" + "c" * 64
@@ -31,12 +32,6 @@ def image(digest: str, *names: str) -> api.Image:
             api.ImageBlob(digest=CONFIG, size_bytes=5),
         ],
     )
-
-
-def commit(store: Store, transaction: api.Transaction) -> None:
-    applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[transaction]))
-    assert [result.code for result in applied.results] == [api.RESULT_OK]
-    store.check()
 
 
 def names(store: Store) -> dict[str, list[str]]:
@@ -126,12 +121,12 @@ def test_first_of_service_create_and_image_removal_wins(store: Store) -> None:
     first, second = Store(), Store()
     for store_ in (first, second):
         commit(store_, images.register(store_, [image(A, "web:1")], "me"))
-    assert results(first, create, removal, pruning) == [
+    assert try_commit(first, create, removal, pruning) == [
         api.RESULT_OK,
         api.RESULT_IN_USE,
         api.RESULT_IN_USE,
     ]
-    assert results(second, removal, create) == [api.RESULT_OK, api.RESULT_NOT_FOUND]
+    assert try_commit(second, removal, create) == [api.RESULT_OK, api.RESULT_NOT_FOUND]
     assert not second.services()
 
 
@@ -171,13 +166,6 @@ def a_spec(name: str, image_: str) -> api.ServiceSpec:
     spec.annotations.name = name
     spec.task.container.image = image_
     return spec
-
-
-def results(store: Store, *transactions: api.Transaction) -> list[int]:
-    payload = api.LogPayload(transactions=transactions)
-    applied = store.apply(store.store_version + 1, 1, payload)
-    store.check()
-    return [result.code for result in applied.results]
 
 
 def use(store: Store, container: api.ContainerSpec) -> None:

@@ -12,13 +12,9 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.validate import images, objects, registry, service
 from swarm.model.limits import REGISTRY_HOSTS_MAX
+from tests.support.cores.store import commit
 
 DIGEST = "sha256:" + "a" * 64
-
-
-def commit(store: Store, *transactions: api.Transaction) -> None:
-    applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=transactions))
-    assert {result.code for result in applied.results} == {api.RESULT_OK}
 
 
 def update(store: Store, **changes: object) -> None:

@@ -1,35 +1,18 @@
 """Tests for creating, updating, referencing and removing secrets and configs."""
 
-from random import Random
-
 import pytest
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
-from swarm.manager.core.store import Draft, RandomIds, Store
+from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import objects, secrets_configs, service
 from swarm.model.messages import copy_with
+from tests.support.cores.store import RequestStore
 
 WHO = "uid 7"
 
 
-class Swarm:
-    """A test store that applies requests immediately, without Raft."""
-
-    def __init__(self) -> None:
-        self.store = Store(check_mutation=True)
-        self.ids = RandomIds(Random(1).getrandbits)
-
-    def apply(self, transaction: api.Transaction) -> api.Result:
-        payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
-        (result,) = self.store.apply(self.store.applied_index + 1, 1, payload).results
-        self.store.check()
-        return result
-
-    def commit(self, transaction: api.Transaction) -> None:
-        result = self.apply(transaction)
-        assert not result.code, result.message
-
+class Swarm(RequestStore):
     def secret(self, name: str, data: bytes = b"data") -> api.Secret:
         self.commit(secrets_configs.create(self.store, secret(name, data), self.ids, WHO))
         found = self.store.get_by_name(api.Secret, name)

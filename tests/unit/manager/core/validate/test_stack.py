@@ -13,19 +13,14 @@ from swarm.manager.core.store import RandomIds, Store, redacted
 from swarm.manager.core.validate import releases, service, stack, stack_versions
 from swarm.model.messages import copy_with
 from swarm.model.project_files import sent_file_name
+from tests.support.cores.store import commit
 
 
 class StackStore:
     def __init__(self) -> None:
         self.store = Store(check_mutation=True)
         self.ids = RandomIds(random.Random(1).getrandbits)
-        self.index = 0
         self.logins: dict[str, str] = {}
-
-    def apply(self, transaction) -> None:
-        self.index += 1
-        applied = self.store.apply(self.index, 1, api.LogPayload(transactions=[transaction]))
-        assert [v.code for v in applied.results] == [api.RESULT_OK], applied.results
 
     def deploy(self, *parts, name="s", prune=False):
         request = api.DeployStackRequest(name=name, prune=prune, registry_auths=self.logins)
@@ -38,12 +33,12 @@ class StackStore:
             }
             getattr(request, kinds[type(part)]).append(part)
         transaction, changes = stack.deploy(self.store, request, self.ids, 0, "me")
-        self.apply(transaction)
+        commit(self.store, transaction)
         return [(c.name, c.action) for c in changes]
 
     def remove(self, name="s"):
         transaction, changes = stack.remove(self.store, name, "me")
-        self.apply(transaction)
+        commit(self.store, transaction)
         return [(c.name, c.action) for c in changes]
 
 
@@ -234,7 +229,7 @@ def test_a_secret_that_a_rollback_needs_stays(cluster):
         cluster.deploy(secret("s_key", data), spec("s_web"))
     assert secrets_of(cluster) == {"s_key": b"hush", "s_key_v3": b"2"}
     web = cluster.store.service_by_name("s_web")
-    cluster.apply(service.rollback(cluster.store, web.id, web.meta.version, 0, "me"))
+    commit(cluster.store, service.rollback(cluster.store, web.id, web.meta.version, 0, "me"))
 
 
 def test_secret_version_referenced_by_name_is_kept(cluster):
@@ -259,7 +254,7 @@ def test_versioned_secret_name_fits_the_length_limit(cluster):
 
 
 def test_service_outside_the_stack_is_not_touched(cluster):
-    cluster.apply(service.create(cluster.store, spec("s_web"), cluster.ids, "me"))
+    commit(cluster.store, service.create(cluster.store, spec("s_web"), cluster.ids, "me"))
     with pytest.raises(InvalidRequest, match="already exists and is not part of a stack"):
         cluster.deploy(spec("s_web", image="y"))
 
@@ -373,7 +368,7 @@ def test_stack_needs_a_valid_name(cluster, name):
 
 
 def test_empty_name_removes_no_service_outside_stacks(cluster):
-    cluster.apply(service.create(cluster.store, spec("web"), cluster.ids, "me"))
+    commit(cluster.store, service.create(cluster.store, spec("web"), cluster.ids, "me"))
     with pytest.raises(InvalidRequest, match="stack name"):
         cluster.remove("")
 
@@ -397,7 +392,10 @@ def test_stack_cannot_own_the_ingress_network(cluster):
 
 def test_old_secret_stays_while_another_stack_uses_it(cluster):
     cluster.deploy(secret("s_key"))
-    cluster.apply(service.create(cluster.store, spec("cron", secrets=["s_key"]), cluster.ids, "me"))
+    commit(
+        cluster.store,
+        service.create(cluster.store, spec("cron", secrets=["s_key"]), cluster.ids, "me"),
+    )
     assert cluster.deploy(secret("s_key", b"new")) == [("s_key_v2", CREATED)]
 
 

@@ -6,26 +6,20 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.store import Store
-from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import images
 from swarm.manager.core.validate.unused_images import NEW_IMAGE_NS, describe_item, release
 from swarm.model.stacks import STACK_LABEL
+from tests.support.cores.store import create_rows
 
 A = "sha256:" + "a" * 64
 LATER_NS = 2**62
-
-
-def create(store: Store, *rows) -> None:
-    transaction = api.Transaction(changes=[api.Change(create=wrap(row)) for row in rows])
-    applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[transaction]))
-    assert [result.code for result in applied.results] == [api.RESULT_OK]
 
 
 def create_image(store: Store, *, is_stored: bool = True, **fields) -> None:
     keeper = api.Node(id="keeper", status=api.NodeStatus(state=api.NODE_STATE_READY))
     keeper.description.images.address = "keeper:1"
     keeper.description.images.digests.extend([A] if is_stored else [])
-    create(store, keeper, api.Image(id=A, keeper_node_ids=["keeper"], **fields))
+    create_rows(store, keeper, api.Image(id=A, keeper_node_ids=["keeper"], **fields))
 
 
 def create_service(store: Store, *references: str) -> None:
@@ -34,9 +28,9 @@ def create_service(store: Store, *references: str) -> None:
         row = api.ServiceRevision(id=f"web.{number}", service_id="web", revision=number)
         row.spec.task.container.image = reference
         row.spec.annotations.labels[STACK_LABEL] = "shop"
-        create(store, row)
+        create_rows(store, row)
     last = len(references)
-    create(store, api.Service(id="web", name="web", revision=last, previous_revision=last - 1))
+    create_rows(store, api.Service(id="web", name="web", revision=last, previous_revision=last - 1))
 
 
 def outcome(store: Store, node_id: str, now_ns: int = LATER_NS) -> str:
@@ -91,7 +85,7 @@ def test_image_of_an_old_release_is_needed(store: Store) -> None:
     create_service(store, f"web@{A}", "web:2", "web:3")
     old = api.Release(id="shop.1", stack="shop", number=1)
     old.services.add(service_id="web", revision=1)
-    create(store, old)
+    create_rows(store, old)
     assert outcome(store, "keeper") == "needed"
     item = api.DiskItem(id=A)
     describe_item(store, item)
@@ -109,7 +103,7 @@ def test_last_reachable_copy_stays(store: Store, keepers) -> None:
     down = api.Node(id="down", status={"state": api.NODE_STATE_DOWN})
     down.description.images.address = "down:1"
     down.description.images.digests.append(A)
-    create(store, down, api.Image(id=A, keeper_node_ids=keepers))
+    create_rows(store, down, api.Image(id=A, keeper_node_ids=keepers))
     assert outcome(store, "other") == "kept"
 
 

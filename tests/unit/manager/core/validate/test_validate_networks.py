@@ -14,13 +14,9 @@ from swarm.manager.core.validate import networks, objects, service
 from swarm.model.messages import copy_with
 from swarm.model.networks import fill_settings
 from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
+from tests.support.cores.store import try_commit
 
 IDS = RandomIds(random.Random(1).getrandbits)
-
-
-def apply(store, *transactions):
-    applied = store.apply(store.applied_index + 1, 1, api.LogPayload(transactions=transactions))
-    return [result.code for result in applied.results]
 
 
 def creation(store, name="back", **fields):
@@ -29,7 +25,7 @@ def creation(store, name="back", **fields):
 
 
 def create(store, name="back", **fields):
-    assert apply(store, creation(store, name, **fields)) == [api.RESULT_OK]
+    assert try_commit(store, creation(store, name, **fields)) == [api.RESULT_OK]
     return store.get_by_name(api.Network, name)
 
 
@@ -52,22 +48,22 @@ def test_option_that_protects_a_network_is_refused(store):
 def test_chosen_subnet_avoids_networks_and_nodes(store):
     create(store, "wide", subnet="10.0.0.0/23")
     for address in ("10.0.2.15", "10.0.0.0/8"):
-        apply(store, objects.create(api.Node(id=address, status={"address": address}), ""))
+        try_commit(store, objects.create(api.Node(id=address, status={"address": address}), ""))
     network = create(store)
     assert (network.subnet, network.gateway) == ("10.0.3.0/24", "10.0.3.1")
 
 
 def test_small_subnet_may_lie_next_to_a_node(store):
     pool = api.NetworkSettings(address_pools=["172.30.0.0/24"], subnet_length=26)
-    apply(store, objects.create(api.Cluster(id="c", network=pool), ""))
-    apply(store, objects.create(api.Node(id="n", status={"address": "172.30.0.9"}), ""))
+    try_commit(store, objects.create(api.Cluster(id="c", network=pool), ""))
+    try_commit(store, objects.create(api.Node(id="n", status={"address": "172.30.0.9"}), ""))
     assert create(store).subnet == "172.30.0.64/26"
 
 
 def add_node(store, routes, role=api.NODE_ROLE_MANAGER):
     name = f"node{len(store.nodes())}"
     node = api.Node(id=name, role=role, description={"hostname": name, "routes": routes})
-    apply(store, objects.create(node, ""))
+    try_commit(store, objects.create(node, ""))
 
 
 PRIVATE = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"]
@@ -90,7 +86,7 @@ def test_chosen_subnet_avoids_the_routes_of_nodes(store, of_manager, of_worker, 
 
 def test_worker_cannot_block_a_small_pool(store):
     pool = api.NetworkSettings(address_pools=["172.30.0.0/20"])
-    apply(store, objects.create(api.Cluster(id="c", network=pool), ""))
+    try_commit(store, objects.create(api.Cluster(id="c", network=pool), ""))
     add_node(store, ["172.30.0.0/20"], api.NODE_ROLE_WORKER)
     assert create(store).subnet == "172.30.0.0/24"
 
@@ -128,7 +124,7 @@ def test_pool_is_refused_only_if_routes_fill_it():
 
 def test_address_pools_are_used_in_order_until_full(store):
     pools = api.NetworkSettings(address_pools=["172.30.0.0/25", "10.1.0.0/26"], subnet_length=26)
-    apply(store, objects.create(api.Cluster(id="c", network=pools), ""))
+    try_commit(store, objects.create(api.Cluster(id="c", network=pools), ""))
     subnets = [create(store, name).subnet for name in "abc"]
     assert subnets == ["172.30.0.0/26", "172.30.0.64/26", "10.1.0.0/26"]
     with pytest.raises(InvalidRequest, match="no free /26 subnet"):
@@ -137,35 +133,35 @@ def test_address_pools_are_used_in_order_until_full(store):
 
 def test_one_of_two_overlapping_subnets_wins(store):
     rivals = creation(store, "a", subnet="10.1.0.0/16"), creation(store, "b", subnet="10.1.2.0/24")
-    assert apply(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
+    assert try_commit(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
     with pytest.raises(InvalidRequest, match=r"overlaps with 10\.1\.0\.0/16 of network a"):
         create(store, "b", subnet="10.1.2.0/24")
 
 
 def test_one_of_two_nodes_with_the_same_number_wins(store):
     rivals = [objects.create(api.Node(id=name, number=5), "") for name in "ab"]
-    assert apply(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
+    assert try_commit(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
 
 
 @pytest.mark.parametrize(("order", "code"), [(1, api.RESULT_IN_USE), (-1, api.RESULT_NOT_FOUND)])
 def test_joining_and_removing_a_network_exclude_each_other(store, order, code):
     network = create(store)
     rivals = [service_creation(store, "back"), networks.remove(store, network.id, "")]
-    assert apply(store, *rivals[::order]) == [api.RESULT_OK, code]
+    assert try_commit(store, *rivals[::order]) == [api.RESULT_OK, code]
 
 
 def test_ingress_is_replaced_unless_a_port_is_published(store):
     create(store, "ingress", ingress=True)
     replacement = create(store, "ingress", ingress=True, subnet="10.255.0.0/24")
     assert list(store.rows(api.Network)) == [replacement]
-    apply(store, service_creation(store, port=80))
+    try_commit(store, service_creation(store, port=80))
     with pytest.raises(InvalidRequest, match="service web depends on it"):
         create(store, "other", ingress=True)
-    assert apply(store, networks.remove(store, create(store).id, "")) == [api.RESULT_OK]
+    assert try_commit(store, networks.remove(store, create(store).id, "")) == [api.RESULT_OK]
 
 
 def test_creation_and_removal_are_events(store):
-    apply(store, networks.remove(store, create(store).id, ""))
+    try_commit(store, networks.remove(store, create(store).id, ""))
     events = [(e.kind, e.action) for e in events_of(store.changes_kept(), store)]
     assert events == [("network", "create"), ("network", "remove")]
 
@@ -228,8 +224,8 @@ def test_invalid_cluster_settings_are_refused(fields):
 
 def test_service_without_ports_does_not_hold_the_ingress(store):
     ingress = create(store, "ingress", ingress=True)
-    apply(store, service_creation(store))
-    assert apply(store, networks.remove(store, ingress.id, "")) == [api.RESULT_OK]
+    try_commit(store, service_creation(store))
+    assert try_commit(store, networks.remove(store, ingress.id, "")) == [api.RESULT_OK]
 
 
 def test_requests_about_existing_networks_are_checked(store, monkeypatch):
@@ -281,10 +277,10 @@ def test_fixed_address_needs_a_subnet_and_a_single_task(store, network, fields, 
 
 def test_update_changes_aliases_but_ignores_their_order(store):
     create(store)
-    apply(store, service_creation(store, "back", aliases=["a", "b"]))
+    try_commit(store, service_creation(store, "back", aliases=["a", "b"]))
     key = store.service_by_name("web").id
     for given, stored in ((["b", "a"], ["a", "b"]), (["c", "a"], ["c", "a"])):
         spec = copy_with(store.current_spec(key))
         spec.task.networks[0].aliases[:] = given
-        apply(store, service.update(store, key, 0, spec, ""))
+        try_commit(store, service.update(store, key, 0, spec, ""))
         assert store.current_spec(key).task.networks[0].aliases == stored

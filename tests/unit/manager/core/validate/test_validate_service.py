@@ -1,15 +1,14 @@
 """Tests for validating service requests and applying their transactions."""
 
-from random import Random
-
 import pytest
 from google.protobuf.text_format import Parse
 
 from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error
-from swarm.manager.core.store import Draft, RandomIds, Store
+from swarm.manager.core.store import Draft
 from swarm.manager.core.store.retention import KEPT_REVISIONS
 from swarm.manager.core.validate import objects, secrets_configs, service
+from tests.support.cores.store import RequestStore
 
 
 def web(name: str = "web", image: str = "nginx") -> api.ServiceSpec:
@@ -19,23 +18,7 @@ def web(name: str = "web", image: str = "nginx") -> api.ServiceSpec:
     return spec
 
 
-class Swarm:
-    """A test store that applies requests immediately, without Raft."""
-
-    def __init__(self) -> None:
-        self.store = Store(check_mutation=True)
-        self.ids = RandomIds(Random(1).getrandbits)
-
-    def apply(self, transaction: api.Transaction) -> api.Result:
-        payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
-        (result,) = self.store.apply(self.store.applied_index + 1, 1, payload).results
-        self.store.check()
-        return result
-
-    def commit(self, transaction: api.Transaction) -> None:
-        result = self.apply(transaction)
-        assert not result.code, result.message
-
+class Swarm(RequestStore):
     def create(self, spec: api.ServiceSpec) -> api.Service:
         self.commit(service.create(self.store, spec, self.ids, "uid 0"))
         return self.named(spec.annotations.name)

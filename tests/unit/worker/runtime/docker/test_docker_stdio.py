@@ -24,7 +24,7 @@ async def test_close_detaches_despite_unread_input(
         await over.wait()
         writer.close()
 
-    server = await asyncio.start_unix_server(deaf, tmp_path / "engine", limit=1)
+    server = await asyncio.start_unix_server(deaf, tmp_path / "engine", limit=1)  # noqa: TID251
     _, writer = await asyncio.open_unix_connection(tmp_path / "engine")
     writer.write(bytes(10 << 20))
 

@@ -25,7 +25,7 @@ async def test_client_can_detach_with_unread_input(
         await over.wait()
         writer.close()
 
-    server = await asyncio.start_unix_server(deaf, tmp_path / "attach", limit=1)
+    server = await asyncio.start_unix_server(deaf, tmp_path / "attach", limit=1)  # noqa: TID251
     attachment = await MonitorAttachment.open(tmp_path, tty=False, stdin=True)
     assert attachment is not None
     with suppress(TimeoutError):
