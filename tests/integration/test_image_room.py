@@ -26,12 +26,8 @@ from swarm.images.room import NoRoom, reserve_bytes, room_bytes
 from swarm.manager.image_nodes import Upload
 from swarm.security.certificates import (
     Role,
-    create_request,
     create_root,
-    issue_node_certificate,
-    key_id_of_request,
 )
-from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.images import ImageNode
@@ -41,6 +37,7 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from tests.support.agent.image_node import a_node_bundle
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import needs
@@ -142,13 +139,7 @@ async def test_save_is_rejected_if_archive_would_fill_the_disk(
 
 
 async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
-    root, request = create_root("cluster", now=datetime.now(UTC)), create_request()
-    node_id = key_id_of_request(request.csr_pem)
-    certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=node_id, cluster_id="cluster", role=Role.MANAGER,
-        now=datetime.now(UTC),
-    )  # fmt: skip
-    bundle = NodeBundle(request.key_pem, certificate, root.certificate_pem)
+    node_id, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)), Role.MANAGER)
     images = NodeImages(store.layout, node_id, FakeRuntime(), lambda: bundle, lambda: None)
     guard = Guard("cluster", lambda: bundle)
     server = AgentServer(guard, lambda: bundle, ImageNode(FakeRuntime(), images))

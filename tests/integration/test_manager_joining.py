@@ -29,8 +29,6 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
-    issue_node_certificate,
-    key_id_of_request,
     validity_of,
 )
 from swarm.security.errors import SecurityError
@@ -150,18 +148,10 @@ async def test_manager_keeps_known_address_if_it_answers_there(
 
 
 async def test_foreign_and_expired_certificates_are_rejected(manager: OneManager) -> None:
-    keys = create_request()
-    foreign = issue_node_certificate(
-        create_root("someothercluster", now=datetime.now(UTC)),
-        keys.csr_pem,
-        node_id=key_id_of_request(keys.csr_pem),
-        cluster_id=manager.state.cluster_id,
-        role=Role.MANAGER,
-        now=datetime.now(UTC),
-    )
+    foreign = manager.forge(create_root("someothercluster", now=datetime.now(UTC)))
     bundle, _ = await manager.join(manager.token("manager"))
     for certificate, key in (
-        (foreign, keys.key_pem),
+        (foreign.certificate_pem, foreign.key_pem),
         (expired(bundle.certificate_pem, manager.root), bundle.key_pem),
     ):
         caller = NodeBundle(key, certificate, manager.root.certificate_pem)

@@ -47,7 +47,7 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
-from tests.support.agent.runtimes import first_line, make_run
+from tests.support.agent.runtimes import fetch, first_line, make_run
 from tests.support.images.database import DATABASE, write_database_image
 from tests.support.needs import OCI, require
 from tests.support.waiting import until
@@ -113,15 +113,6 @@ async def output(runtime: Runtime, task_id: str, **how: object) -> list[tuple[st
 def laid_secrets(task_id: str) -> list[Path]:
     places = (Path("/run"), Path("/dev/shm"))
     return [path for place in places for path in place.glob(f"swarm-*/{task_id}")]
-
-
-async def fetch(host: str, port: int) -> bytes:
-    reader, writer = await asyncio.open_connection(host, port)
-    writer.write(b"GET / HTTP/1.0\r\n\r\n")
-    page = await reader.read()
-    writer.close()
-    await writer.wait_closed()
-    return page
 
 
 async def test_probe(runtime: Runtime):

@@ -31,7 +31,7 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
-from tests.support.agent.runtimes import first_line, make_run
+from tests.support.agent.runtimes import fetch, first_line, make_run
 from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S
@@ -128,12 +128,7 @@ async def test_a_port_is_given_and_reachable(runtime: ProcessRuntime):
     started = await runtime.start("t1")
     assert set(started.endpoints) == {Port(80), Port(443)}
     assert b"demo listens" in await first_line(runtime, "t1")
-    host, port = started.endpoints[Port(80)]
-    reader, writer = await asyncio.open_connection(host, port)
-    writer.write(b"GET / HTTP/1.0\r\n\r\n")
-    page = await reader.read()
-    writer.close()
-    await writer.wait_closed()
+    page = await fetch(*started.endpoints[Port(80)])
     assert b"200 OK" in page
     assert b"slot: 4" in page
     assert f"PORT_443={started.endpoints[Port(443)].port}".encode() in page

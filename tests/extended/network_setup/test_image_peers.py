@@ -18,10 +18,7 @@ from swarm.security import tickets
 from swarm.security.certificates import (
     KeyPair,
     Role,
-    create_request,
     create_root,
-    issue_node_certificate,
-    key_id_of_request,
 )
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.agent.image_node import a_node_bundle
@@ -41,13 +38,8 @@ class Node:
     """An image server process on a simulated host, which serves corrupt data if `lies` is set."""
 
     def __init__(self, host: Any, root: KeyPair, *, archive: str = "", lies: bool = False) -> None:
-        request = create_request()
         self.host = host
-        self.id = key_id_of_request(request.csr_pem)
-        certificate = issue_node_certificate(
-            root, request.csr_pem, node_id=self.id, cluster_id=CLUSTER, role=Role.WORKER,
-            now=datetime.now(UTC),
-        )  # fmt: skip
+        self.id, bundle = a_node_bundle(root)
         self._process = subprocess.Popen(
             host.command(sys.executable, str(ROOT / "tests/support/agent/image_node.py")),
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
@@ -55,8 +47,8 @@ class Node:
         self.tell(
             folder="/var/lib/swarm/images", node_id=self.id, cluster_id=CLUSTER,
             host=host.address, archive=archive, lies=lies, manager_id=MANAGER_ID,
-            key=request.key_pem.decode(),
-            certificate=certificate.decode(), root=root.certificate_pem.decode(),
+            key=bundle.key_pem.decode(),
+            certificate=bundle.certificate_pem.decode(), root=root.certificate_pem.decode(),
         )  # fmt: skip
         said = self.hear()
         self.address = f"{host.address}:{said['port']}"

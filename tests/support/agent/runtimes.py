@@ -1,5 +1,6 @@
-"""Build the input of a runtime driver, and read a task's output."""
+"""Build the input of a runtime driver, and read a task's output or page."""
 
+import asyncio
 import contextlib
 from typing import Any
 
@@ -18,3 +19,12 @@ async def first_line(runtime: Runtime, task_id: str) -> bytes:
         async for line in lines:
             return line.data
     raise AssertionError("the task wrote nothing")
+
+
+async def fetch(host: str, port: int) -> bytes:
+    reader, writer = await asyncio.open_connection(host, port)
+    writer.write(b"GET / HTTP/1.0\r\n\r\n")
+    page = await reader.read()
+    writer.close()
+    await writer.wait_closed()
+    return page

@@ -26,11 +26,10 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
-    issue_node_certificate,
     issue_user_certificate,
-    key_id_of_request,
 )
 from swarm.security.user_tokens import format_token
+from tests.support.bundles import issue_bundle
 from tests.support.waiting import WAIT_S
 
 
@@ -106,18 +105,10 @@ def node_listener(request, cluster, sockets: Path, manager_class) -> Iterator[tu
     """
     now = datetime.now(UTC) + getattr(request, "param", timedelta())
     root = create_root("cluster1", now=now - timedelta(days=30))
-    keys = create_request()
-    certificate = issue_node_certificate(
-        root,
-        keys.csr_pem,
-        node_id=key_id_of_request(keys.csr_pem),
-        cluster_id="cluster1",
-        role=Role.MANAGER,
-        now=now,
-    )
+    bundle = issue_bundle(root, Role.MANAGER, "cluster1", now=now)
     manager = manager_class(cluster, None, "m1")
     credentials = grpc.ssl_server_credentials(
-        [(keys.key_pem, certificate)], root.certificate_pem, require_client_auth=True
+        [(bundle.key_pem, bundle.certificate_pem)], root.certificate_pem, require_client_auth=True
     )
     port = manager.server.add_secure_port("127.0.0.1:0", credentials)
     manager.server.start()

@@ -19,10 +19,10 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
-    issue_node_certificate,
     key_id_of_request,
 )
 from swarm.security.node_keys import NodeBundle
+from tests.support.bundles import issue_bundle
 
 
 @pytest.fixture
@@ -107,14 +107,11 @@ async def test_worker_remembers_the_address_it_joined(
     async def join_cluster(*_: object) -> tuple[NodeBundle, api.JoinClusterResponse]:
         managers = [api.ManagerAddress(address="203.0.113.1:2378")]
         answer = api.JoinClusterResponse(cluster_id="c1", node_id=node_id, managers=managers)
-        return NodeBundle(keys.key_pem, certificate, root.certificate_pem), answer
+        return issue_bundle(root, Role.WORKER, "c1", keys=keys, now=now), answer
 
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now), create_request()
     node_id = key_id_of_request(keys.csr_pem)
-    certificate = issue_node_certificate(
-        root, keys.csr_pem, node_id=node_id, cluster_id="c1", role=Role.WORKER, now=now
-    )
     monkeypatch.setattr("swarm.node.node.join_cluster", join_cluster)
     node = Node(config)
     monkeypatch.setattr(node, "_start_agent", lambda: None)

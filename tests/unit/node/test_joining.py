@@ -30,6 +30,7 @@ from swarm.security.certificates import (
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import join_server_credentials
 from swarm.security.tokens import generate_token
+from tests.support.bundles import issue_bundle
 
 _VALID_PEM = create_root("c1", now=datetime.now(UTC)).certificate_pem
 _NOWHERE = "failed to connect to all addresses; last error: UNKNOWN: ipv4:10.0.0.1:2377: "
@@ -164,15 +165,7 @@ async def test_machine_with_wrong_clock_joins_or_is_told(
     """The manager's certificate is a month old, so TLS accepts it despite three hours of skew."""
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now - timedelta(days=99)), create_request()
-    certificate = issue_node_certificate(
-        root,
-        keys.csr_pem,
-        node_id=key_id_of_request(keys.csr_pem),
-        cluster_id="c1",
-        role=Role.MANAGER,
-        now=now - timedelta(days=30),
-    )
-    bundle = NodeBundle(keys.key_pem, certificate, root.certificate_pem)
+    bundle = issue_bundle(root, Role.MANAGER, "c1", keys=keys, now=now - timedelta(days=30))
 
     class Clock(datetime):
         @classmethod

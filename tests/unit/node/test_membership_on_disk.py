@@ -21,11 +21,10 @@ from swarm.security.certificates import (
     Role,
     create_request,
     create_root,
-    issue_node_certificate,
     key_id_of_request,
 )
 from swarm.security.key_lock import generate_unlock_key
-from swarm.security.node_keys import NodeBundle
+from tests.support.bundles import issue_bundle
 from tests.support.waiting import WAIT_S
 
 
@@ -35,12 +34,9 @@ def config(tmp_path: Path) -> NodeConfig:
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now), create_request()
     node_id = key_id_of_request(keys.csr_pem)
-    certificate = issue_node_certificate(
-        root, keys.csr_pem, node_id=node_id, cluster_id="c1", role=Role.WORKER, now=now
-    )
     config = NodeConfig(tmp_path / "state", tmp_path / "sock")
     identity = NodeIdentity(config)
-    bundle = NodeBundle(keys.key_pem, certificate, root.certificate_pem)
+    bundle = issue_bundle(root, Role.WORKER, "c1", keys=keys, now=now)
     identity.keys.save(bundle, now=now)
     identity.set_identity(StoredState("c1", node_id), bundle)
     return config

@@ -12,11 +12,9 @@ from swarm.security import clocks
 from swarm.security.certificates import (
     KeyPair,
     Role,
-    create_request,
     create_root,
-    issue_node_certificate,
-    key_id_of_request,
 )
+from tests.support.bundles import issue_bundle
 from tests.support.waiting import WAIT_S
 
 NOW = datetime.now(UTC)
@@ -26,16 +24,8 @@ ROOT = create_root("c1", now=NOW - timedelta(days=400))
 @contextmanager
 def manager(issued_at: datetime = NOW) -> Iterator[tuple[str, KeyPair]]:
     """Run a manager's TLS listener, and yield its address and certificate."""
-    request = create_request()
-    certificate = issue_node_certificate(
-        ROOT,
-        request.csr_pem,
-        node_id=key_id_of_request(request.csr_pem),
-        cluster_id="c1",
-        role=Role.MANAGER,
-        now=issued_at,
-    )
-    pair = KeyPair(certificate, request.key_pem)
+    bundle = issue_bundle(ROOT, Role.MANAGER, "c1", now=issued_at)
+    pair = KeyPair(bundle.certificate_pem, bundle.key_pem)
     credentials = grpc.ssl_server_credentials(
         [(pair.key_pem, pair.certificate_pem)], ROOT.certificate_pem, require_client_auth=True
     )
