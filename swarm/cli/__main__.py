@@ -11,8 +11,11 @@ import os
 import sys
 from collections.abc import Sequence
 
-# Hide gRPC's log lines about failed handshakes. This must be set before gRPC is imported.
+# gRPC reads these settings when it is imported.
+# Hide its log lines about failed handshakes.
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+# We fork only to start programs, and gRPC's fork handlers can abort the child during a call.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "false"
 
 
 # Importing modules leaves no garbage, so this threshold is high enough that the garbage collector

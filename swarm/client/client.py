@@ -46,13 +46,10 @@ class Client(Connection):
         endpoints: Sequence[Endpoint],
         credentials: api.Credentials | None = None,
         *,
-        short_lived: bool = False,
         acts_for: str = "",
         **timeouts: float,
     ) -> None:
-        super().__init__(
-            endpoints, credentials, short_lived=short_lived, acts_for=acts_for, **timeouts
-        )
+        super().__init__(endpoints, credentials, acts_for=acts_for, **timeouts)
         self.services = Services(self, "Service")
         self.tasks = Tasks(self)
         self.containers = Containers(self)
@@ -78,7 +75,6 @@ class Client(Connection):
         *,
         hosts: Sequence[str] = (),
         context: str = "",
-        short_lived: bool = False,
         warn: Callable[[str], None] = lambda _warning: None,
     ) -> Self:
         """Return a client for the cluster that swarmctl would connect to.
@@ -89,7 +85,7 @@ class Client(Connection):
         endpoints, credentials = find_managers(environment, hosts, context)
         is_remote = not any(endpoint.is_unix for endpoint in endpoints)
         acts_for = claimed_name(environment, has_token=is_remote)
-        client = cls(endpoints, credentials, short_lived=short_lived, acts_for=acts_for)
+        client = cls(endpoints, credentials, acts_for=acts_for)
         name = choose_name(environment, hosts, context)
         first_addresses = list(credentials.manager_addresses) if credentials else []
         is_given = hosts or environment.get("SWARM_HOST")

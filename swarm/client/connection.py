@@ -14,10 +14,12 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from urllib.parse import quote
+
+from grpc import StatusCode
 
 from swarm.api.v1 import control_pb2, daemon_pb2
-from swarm.client.channels import CallError, Channel, StatusCode, Stub
-from swarm.client.channels.light import LightChannel
+from swarm.client.channel import CallError, Channel, Stub
 from swarm.client.endpoints import SYSTEM_SOCKET, Endpoint
 from swarm.client.errors import (
     AmbiguousError,
@@ -100,8 +102,7 @@ class Stubs:
 class Connection:
     """A connection to the managers with automatic failover. Use it as a context manager.
 
-    Set `short_lived` in a process that makes a few calls and exits. Calls over a unix socket then
-    avoid the slow import of the gRPC library. Managers record `acts_for` as an author of changes.
+    Managers record `acts_for` as an author of changes.
     """
 
     def __init__(
@@ -111,14 +112,12 @@ class Connection:
         *,
         deadline_s: float = DEADLINE_S,
         attempt_s: float = _ATTEMPT_S,
-        short_lived: bool = False,
         acts_for: str = "",
     ) -> None:
         self.endpoints = list(endpoints)
         self._credentials = credentials
         self._deadline_s = deadline_s
         self._attempt_s = attempt_s
-        self._short_lived = short_lived
         self._acts_for = acts_for
         self._acts_as: Visitor | None = None
         self._accepts_local = False
@@ -161,7 +160,6 @@ class Connection:
             endpoints or self.endpoints,
             self._credentials,
             deadline_s=self._deadline_s,
-            short_lived=self._short_lived and not (acts_for or acts_as or accepts_local),
             acts_for=acts_for or self._acts_for,
         )
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
@@ -317,17 +315,12 @@ class Connection:
         return stubs
 
     def _open_channel(self, endpoint: Endpoint) -> Channel:
-        if endpoint.is_unix and self._short_lived:
-            return LightChannel(endpoint.target.removeprefix("unix:"), self._acts_for)
-
-        from swarm.client.channels.full import FullChannel
-
         if not endpoint.is_unix and self._credentials is None:
             raise UnusableEndpointError(
                 f"Connecting to {endpoint.name} needs a token. Create one on a manager with "
                 "`swarmctl user create`, and set SWARM_TOKEN to it."
             )
-        return FullChannel(
+        return Channel(
             _open_target(endpoint),
             None if endpoint.is_unix else self._credentials,
             self._acts_for,
@@ -380,6 +373,9 @@ class Connection:
 
 def _open_target(endpoint: Endpoint) -> str:
     """Return the address for gRPC. If a tunnel doesn't open, raise UnusableEndpointError."""
+    if endpoint.is_unix:
+        # gRPC reads the address as a URI, in which "?", "#" and "%" have a meaning.
+        return quote(os.fsencode(endpoint.target), safe="/:")
     if endpoint.ssh is None:
         return endpoint.target
     from swarm.client.ssh import get_connection

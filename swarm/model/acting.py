@@ -12,10 +12,9 @@ from typing import NamedTuple
 ACTS_FOR = "swarm-for"
 ACTS_AS = "swarm-as"
 
+_NAME_LENGTH_MAX = 128
 # gRPC headers hold only ASCII. Spaces are excluded, so that a name can't imitate a whole author.
-_NAME = re.compile(r"[!-~]{1,128}")
-# swarmctl's own HTTP/2 client can only send headers shorter than 127 bytes.
-_CLAIMED_LENGTH_MAX = 100
+_NAME = re.compile(rf"[!-~]{{1,{_NAME_LENGTH_MAX}}}")
 
 
 class Visitor(NamedTuple):
@@ -55,7 +54,7 @@ def claimed_name(environment: Mapping[str, str], *, has_token: bool) -> str:
         address = environment.get("SSH_CONNECTION", "").partition(" ")[0]
         if name == "root":
             name = f"@{address}" if address else ""
-    return re.sub(r"[^!-~]", "_", name)[:_CLAIMED_LENGTH_MAX]
+    return re.sub(r"[^!-~]", "_", name)[:_NAME_LENGTH_MAX]
 
 
 def describe_author(verified: str, claimed: str) -> str:

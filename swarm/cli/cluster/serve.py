@@ -27,7 +27,6 @@ _SOCKET = "swarm-docker.sock"
 def serve(session: Session, group: str, address: str | None) -> None:
     from swarm.gateways.engine_api import main
 
-    session.short_lived = False
     path = _socket_path(session, address)
     # Connect before any request thread starts, and fail early if no manager is reachable.
     session.client.cluster.get()

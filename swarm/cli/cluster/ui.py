@@ -89,7 +89,6 @@ def ui(
     is_personal = not (read_only or proxy or tls)
     policy = _choose_policy(read_only, user_header, has_proxy=bool(proxy), has_link=is_personal)
     allowed_hosts = {name.lower() for value in allow_host for name in value.split(",") if name}
-    session.short_lived = False
     with ExitStack() as cleanup:
         listening = cleanup.enter_context(_open_socket(listen, only_loopback=is_personal))
         # Fail early if no manager answers. This call works even if the managers have no leader.

@@ -20,9 +20,6 @@ class Session:
     hosts: Sequence[str] = ()
     context: str = ""
     environment: Mapping[str, str] = field(default_factory=lambda: dict(os.environ))
-    # If True, the client is optimised for fast startup. A long-running command must set this to
-    # False before it first uses `client`.
-    short_lived: bool = True
     _client: Client | None = None
 
     @property
@@ -34,7 +31,6 @@ class Session:
                 self.environment,
                 hosts=self.hosts,
                 context=self.context,
-                short_lived=self.short_lived,
                 warn=lambda warning: print_warnings([warning]),
             )
         return self._client

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 
+from grpc import StatusCode
+
 from swarm.client import NotFoundError, SwarmError
-from swarm.client.channels import CallError, StatusCode
+from swarm.client.channel import CallError
 from swarm.gateways.engine_api.protocol import ConflictError, UnsupportedError
 from swarm.model.docker.json_values import ApiError, ForbiddenError
 

@@ -17,9 +17,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import IO, Any
 
+from grpc import StatusCode
+
 from swarm import api
 from swarm.client import Client, NotFoundError, RefusedError, SwarmError
-from swarm.client.channels import CallError, StatusCode
+from swarm.client.channel import CallError
 from swarm.gateways.registry.blobs import Blobs
 from swarm.gateways.registry.errors import RequestError
 from swarm.images.layout import COPY_BYTES, MALFORMED, MANIFEST_BYTES_MAX, NAME

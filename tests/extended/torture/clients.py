@@ -14,9 +14,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 
+from grpc import StatusCode
+
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.channels import CallError, StatusCode
+from swarm.client.channel import CallError
 from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.simulation.linearizability import Op, Operation, Result
 

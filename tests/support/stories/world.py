@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from swarm import api
 from swarm.client import Client
-from swarm.client.channels import CallError, StatusCode
+from swarm.client.channel import CallError
 from swarm.client.endpoints import Endpoint
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.control import ControlApi
@@ -202,7 +202,7 @@ class _Channel:
             ):
                 answer = _run_coroutine(getattr(self._api, method.name)(request, CallContext(ROOT)))
         except InvalidRequest as error:
-            raise CallError(StatusCode[_STATUS[error.code].name], error.message) from None
+            raise CallError(_STATUS[error.code], error.message) from None
         self.warnings += [*getattr(answer, "warnings", ()), *getattr(answer, "notes", ())]
         return answer
 

@@ -2,7 +2,7 @@
 
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -40,12 +40,8 @@ def spec(name: str = "web", replicas: int = 1) -> api.ServiceSpec:
     return made
 
 
-@pytest.fixture(params=[False, True], ids=["full", "light"])
-def client_of(request) -> Callable[..., Client]:
-    """Return a function that makes a client. Each test runs with both kinds of channel."""
-    return lambda *hosts, **timeouts: Client(
-        parse_endpoints(hosts), short_lived=request.param, **timeouts
-    )
+def client_of(*hosts: str, **timeouts: float) -> Client:
+    return Client(parse_endpoints(hosts), **timeouts)
 
 
 def list_services(client: Client) -> list[str]:
@@ -93,7 +89,7 @@ def test_the_users_own_daemon_is_found(tmp_path: Path, monkeypatch) -> None:
     assert default_endpoint(environment).name == f"unix://{own}"
 
 
-def test_network_address_requires_a_token(client_of) -> None:
+def test_network_address_requires_a_token() -> None:
     with client_of("127.0.0.1:1") as client, pytest.raises(SwarmError, match="set SWARM_TOKEN"):
         list_services(client)
 
@@ -192,14 +188,14 @@ def test_error_names_clock_that_differs_from_the_managers(node_listener, monkeyp
     )
 
 
-def test_list_of_100_000_tasks_fits_the_message_limit(client_of, start, cluster) -> None:
+def test_list_of_100_000_tasks_fits_the_message_limit(start, cluster) -> None:
     cluster.nodes["m1"].node.status.message = "x" * (65 << 20)
     with client_of(start().host) as client:
         nodes = client.nodes.list()
     assert sum(view.ByteSize() for view in nodes) > 65 << 20
 
 
-def test_address_without_a_token_is_skipped(client_of, start, cluster) -> None:
+def test_address_without_a_token_is_skipped(start, cluster) -> None:
     cluster.create(spec())
     manager = start()
     with client_of("127.0.0.1:1", manager.host) as client:
@@ -213,7 +209,7 @@ def test_address_without_a_token_is_skipped(client_of, start, cluster) -> None:
     )
 
 
-def test_oversized_request_gets_a_clear_error(client_of, start) -> None:
+def test_oversized_request_gets_a_clear_error(start) -> None:
     with (
         client_of(start().host) as client,
         pytest.raises(SwarmError, match="Make it smaller or split it"),
@@ -221,7 +217,7 @@ def test_oversized_request_gets_a_clear_error(client_of, start) -> None:
         client.services.create(spec("a" * (5 << 20)))
 
 
-def test_connection_error_lists_all_hosts(client_of, sockets: Path) -> None:
+def test_connection_error_lists_all_hosts(sockets: Path) -> None:
     hosts = [f"unix://{sockets}/a", f"unix://{sockets}/b"]
     with client_of(*hosts) as client, pytest.raises(SwarmError) as error:
         list_services(client)
@@ -232,7 +228,7 @@ def test_connection_error_lists_all_hosts(client_of, sockets: Path) -> None:
 
 
 @pytest.mark.parametrize("upload", ["build", "load"])
-def test_upload_skips_a_manager_that_is_down(client_of, start, sockets: Path, upload: str) -> None:
+def test_upload_skips_a_manager_that_is_down(start, sockets: Path, upload: str) -> None:
     # The fake manager has no images, so its answer is that it doesn't know the call.
     with (
         client_of(f"unix://{sockets}/none", start().host) as client,
@@ -241,13 +237,27 @@ def test_upload_skips_a_manager_that_is_down(client_of, start, sockets: Path, up
         list(getattr(client.images, upload)(iter([])))
 
 
-def test_the_first_manager_is_down(client_of, start, sockets: Path, cluster) -> None:
+@pytest.mark.parametrize("name", ["a b", "a?b", "a#b", "a%41", "größe", "x" * 107])
+def test_socket_may_have_any_path_that_fits(start, sockets: Path, name: str) -> None:
+    link = Path(f"{sockets}/{name}"[:107])
+    link.symlink_to(start().host.removeprefix("unix://"))
+    with client_of(str(link)) as client:
+        assert list_services(client) == []
+
+
+def test_proxy_of_the_environment_is_ignored(node_listener, monkeypatch) -> None:
+    monkeypatch.setenv("grpc_proxy", "http://127.0.0.1:1")
+    monkeypatch.setenv("no_grpc_proxy", "")
+    assert list_with_token(*node_listener) == []
+
+
+def test_the_first_manager_is_down(start, sockets: Path, cluster) -> None:
     cluster.create(spec())
     with client_of(f"unix://{sockets}/none", start().host) as client:
         assert list_services(client) == ["web"]
 
 
-def test_a_manager_is_killed_between_calls(client_of, start, cluster) -> None:
+def test_a_manager_is_killed_between_calls(start, cluster) -> None:
     cluster.create(spec())
     first, second = start(), start()
     with client_of(f"{first.host},{second.host}") as client:
@@ -257,7 +267,7 @@ def test_a_manager_is_killed_between_calls(client_of, start, cluster) -> None:
     assert (first.calls, second.calls) == (["ListServices"], ["ListServices"])
 
 
-def test_a_change_whose_answer_was_lost_is_made_once(client_of, start, cluster) -> None:
+def test_a_change_whose_answer_was_lost_is_made_once(start, cluster) -> None:
     first, second = start(), start()
     first.lose_answers = 1
     with client_of(first.host, second.host) as client:
@@ -267,7 +277,7 @@ def test_a_change_whose_answer_was_lost_is_made_once(client_of, start, cluster) 
     assert len(set(cluster.request_ids)) == 1
 
 
-def test_request_is_retried_until_there_is_a_leader(client_of, start, cluster) -> None:
+def test_request_is_retried_until_there_is_a_leader(start, cluster) -> None:
     only = start()
     only.refuse = "there is no leader"
     enter = only._enter
@@ -293,7 +303,7 @@ def virtual_pauses(monkeypatch) -> None:
 
 
 @pytest.mark.usefixtures("virtual_pauses")
-def test_request_times_out_without_a_leader(client_of, start) -> None:
+def test_request_times_out_without_a_leader(start) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
     with client_of(only.host) as client:
@@ -309,7 +319,7 @@ def test_request_times_out_without_a_leader(client_of, start) -> None:
 
 
 @pytest.mark.usefixtures("virtual_pauses")
-def test_manager_error_is_preferred_to_connection_error(client_of, start, sockets: Path) -> None:
+def test_manager_error_is_preferred_to_connection_error(start, sockets: Path) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
     gone = [f"unix://{sockets}/gone-{number}" for number in (1, 2)]
@@ -321,7 +331,7 @@ def test_manager_error_is_preferred_to_connection_error(client_of, start, socket
         list_services(client)
 
 
-def test_worker_is_skipped(client_of, start, cluster) -> None:
+def test_worker_is_skipped(start, cluster) -> None:
     worker, manager = start(), start()
     worker.foreign = True
     with client_of(worker.host, manager.host) as client:
@@ -331,7 +341,7 @@ def test_worker_is_skipped(client_of, start, cluster) -> None:
     assert error.value.message == f"Error response from daemon: {ON_A_WORKER}"
 
 
-def test_silent_manager_is_skipped(client_of, start, sockets: Path) -> None:
+def test_silent_manager_is_skipped(start, sockets: Path) -> None:
     """A manager frozen by SIGSTOP still accepts connections but never responds."""
     path = sockets / "silent"
     with socket.socket(socket.AF_UNIX) as silent:
@@ -341,7 +351,7 @@ def test_silent_manager_is_skipped(client_of, start, sockets: Path) -> None:
             assert list_services(client) == []
 
 
-def test_rejected_requests_are_not_retried(client_of, start, cluster) -> None:
+def test_rejected_requests_are_not_retried(start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client, pytest.raises(SwarmError) as error:
         client.services.get("nosuch")
@@ -349,7 +359,7 @@ def test_rejected_requests_are_not_retried(client_of, start, cluster) -> None:
     assert not second.calls
 
 
-def test_watch_resumes_at_the_next_manager(client_of, start, cluster) -> None:
+def test_watch_resumes_at_the_next_manager(start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client:
         stream = client.cluster.watch(api.WatchRequest())

@@ -7,11 +7,10 @@ swarm.cli ...` shows who imports it, and `python -m benchmarks.commands` what it
 import subprocess
 import sys
 
-# Each of these takes between 3 and 150 ms to import.
+# Each of these takes between 3 and 150 ms to import. gRPC itself imports asyncio and ssl.
 SLOW_MODULES = {
-    "aiodocker", "aiohttp", "asyncio", "cryptography", "email", "fractions",
-    "grpc", "hashlib", "importlib.metadata", "jsonschema", "logging",
-    "rich", "ruamel", "ssl", "subprocess", "tarfile", "tempfile",
+    "aiodocker", "aiohttp", "cryptography", "email", "fractions", "hashlib",
+    "importlib.metadata", "jsonschema", "rich", "ruamel", "tarfile", "tempfile",
 }  # fmt: skip
 PROGRAM = """
 import sys

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm.client import SwarmError
-from swarm.client.channels import CallError, StatusCode
+from swarm.client.channel import CallError
 from swarm.client.connection import from_rpc_error
 from swarm.client.errors import OutdatedPlanError, UnavailableError
 from swarm.manager.api.interceptor import status_of
@@ -21,4 +21,4 @@ from swarm.manager.errors import Unavailable
 )
 def test_client_error_has_the_type_of_its_cause(raised: Exception, received: type) -> None:
     code, text = status_of(raised, "UpdateService")
-    assert type(from_rpc_error(CallError(StatusCode[code.name], text))) is received
+    assert type(from_rpc_error(CallError(code, text))) is received

@@ -5,10 +5,11 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
+from grpc import StatusCode
 
 from swarm import api
 from swarm.client import SwarmError
-from swarm.client.channels import CallError, StatusCode
+from swarm.client.channel import CallError
 from swarm.client.connection import from_rpc_error
 from swarm.gateways.engine_api import images, volumes
 from swarm.gateways.engine_api.errors import describe_error

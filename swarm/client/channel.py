@@ -1,4 +1,4 @@
-"""A channel that uses the gRPC library. It supports TLS and both unary and streaming calls."""
+"""The gRPC channel that carries a client's calls to one swarmd."""
 
 from __future__ import annotations
 
@@ -8,11 +8,10 @@ from functools import partial
 from typing import Any
 
 import grpc
-from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.client.channels import CallError, StatusCode, parse_response, path_of
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.model.acting import ACTS_AS, ACTS_FOR, Visitor
 from swarm.model.local_calls import ACCEPTS_LOCAL
@@ -33,8 +32,17 @@ _SOCKET_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 1000))
 _TLS_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 3000), ("grpc.ssl_target_name_override", "swarm-manager"))
 
 
-class FullChannel:
-    """A Channel to `target`.
+class CallError(Exception):
+    """One attempt at a call failed. It becomes the `__cause__` of the caller's SwarmError."""
+
+    def __init__(self, code: grpc.StatusCode, details: str) -> None:
+        super().__init__(f"{code.name}: {details}")
+        self.code = code
+        self.details = details
+
+
+class Channel:
+    """A thread-safe channel to `target`.
 
     With `credentials`, it uses mutual TLS. `acts_for` and `acts_as` name the person on whose behalf
     all calls are made. With `accepts_local`, a worker answers for its own containers. If the
@@ -69,10 +77,15 @@ class FullChannel:
             self._channel = grpc.secure_channel(target, tls, options=_TLS_OPTIONS)
 
     def call(self, method: MethodDescriptor, request: Any, timeout: float | None = None) -> Any:
+        """Call `method`, and give up after `timeout` seconds. Raise CallError if the call fails.
+
+        If the method streams its requests or responses, they are iterators of messages.
+        """
         requests = "stream" if method.client_streaming else "unary"
         responses = "stream" if method.server_streaming else "unary"
         prepare = getattr(self._channel, f"{requests}_{responses}")
-        send = prepare(path_of(method), _serialize, partial(parse_response, method))
+        path = f"/{method.containing_service.full_name}/{method.name}"
+        send = prepare(path, _serialize, getattr(api, method.output_type.name).FromString)
         with _translate_errors():
             if method.server_streaming:
                 return _translate_stream(send(request, timeout, self._metadata))
@@ -96,7 +109,19 @@ class FullChannel:
                 self._on_token_update(credentials)
 
     def close(self) -> None:
+        """Cancel the running calls and close the connection."""
         self._channel.close()
+
+
+class Stub:
+    """Has the methods of a service's generated stub, and sends their calls through a Channel."""
+
+    def __init__(self, channel: Channel, service: ServiceDescriptor) -> None:
+        self._channel = channel
+        self._service = service
+
+    def __getattr__(self, name: str) -> Any:
+        return partial(self._channel.call, self._service.methods_by_name[name])
 
 
 def _serialize(request: Message) -> bytes:
@@ -113,4 +138,4 @@ def _translate_errors() -> Generator[None]:
     try:
         yield
     except grpc.RpcError as error:
-        raise CallError(StatusCode[error.code().name], error.details() or "") from error
+        raise CallError(error.code(), error.details() or "") from error
