@@ -241,16 +241,6 @@ def _build_form(paths: _Paths) -> _Form:
     return form
 
 
-def _develop_form(paths: _Paths) -> _Form:
-    rule: dict[str, _Form] = {
-        "path": paths.make_absolute,
-        "include": _as_list,
-        "ignore": _as_list,
-        "exec": _map_keys({"environment": _as_pairs}),
-    }
-    return _map_keys({"watch": _map_items(_map_keys(rule))})
-
-
 def _extends_form(paths: _Paths) -> _Form:
     def form(node: Node) -> Node:
         if isinstance(node, Scalar):
@@ -265,7 +255,6 @@ def _service_form(paths: _Paths) -> _Form:
         {
             "annotations": _as_pairs,
             "build": _build_form(paths),
-            "develop": _develop_form(paths),
             "configs": _expand_sources,
             "depends_on": _names_form(_started_condition),
             "deploy": _map_keys({"labels": _as_pairs}),

@@ -52,7 +52,9 @@ _ISOLATION = Refused("Remove it to use an ordinary container.", "default|process
 
 SERVICE: Rules = {
     # Only the `compose` commands use these keys.
-    **_silent("attach develop pull_policy pull_refresh_after"),
+    **_silent("attach pull_policy pull_refresh_after"),
+    # This key is for `docker compose watch`, which belongs on a laptop.
+    **_silent("develop"),
     # These keys are for Windows, or only describe something.
     **_silent("cpu_count cpu_percent credential_spec ports.app_protocol"),
     # Weights only divide a busy machine among its containers, and are no limits.
@@ -122,5 +124,3 @@ BUILD: Rules = {
     "network": Refused("Remove it to let the build reach the network.", "default|bridge", "host"),
     "ulimits": Refused("Run ulimit in the Dockerfile's steps instead."),
 }
-
-WORKFLOW: Rules = _ignored("develop.watch.exec.privileged")

@@ -32,11 +32,6 @@ class Project:
     def write(self, text: str) -> None:
         (self.folder / "compose.yaml").write_text(HEAD + textwrap.dedent(text))
 
-    def replace_file(self, name: str, text: str) -> None:
-        """Change a file in one step, so that `watch` sees exactly one change."""
-        (self.folder / "next").write_text(text)
-        (self.folder / "next").replace(self.folder / name)
-
     def run(self, line: str, *words: str) -> subprocess.CompletedProcess[str]:
         return self.cluster.run(*self.words, *line.split(), *words)
 
@@ -200,7 +195,7 @@ def test_run_has_the_settings_of_its_service(project: Project):
 def test_stack_needs_no_files_on_its_nodes(project: Project):
     for name in ("site", "data"):
         (project.folder / name).mkdir()
-        project.replace_file(f"{name}/a", f"{name} ")
+        (project.folder / name / "a").write_text(f"{name} ")
     project.write("services: {web: {<<: *demo, volumes: [./site:/site:ro, ./data:/data]}}")
     deploy = ("stack", "deploy", "-c", str(project.folder / "compose.yaml"), "shop")
     assert "pass --import ./data" in project.cluster.run(*deploy).stderr
@@ -247,37 +242,18 @@ def test_fixed_address_follows_its_service_to_a_node(project: Project):
         until(lambda: not project.run("exec web nc -w 1 172.28.5.9 8000").returncode, saying=node)
 
 
-def test_watch_syncs_restarts_and_rebuilds(project: Project):
-    for name in ("src/page", "src/gone", "settings", "version"):
-        (project.folder / name).parent.mkdir(exist_ok=True)
-        (project.folder / name).write_text("1")
-    (project.folder / "Dockerfile").write_text(
-        "FROM swarm/demo\nCOPY src /app\nCOPY settings version /etc/\n"
-    )
+def test_cp_images_and_rmi_work_on_a_built_service(project: Project):
+    (project.folder / "version").write_text("4")
+    (project.folder / "Dockerfile").write_text("FROM swarm/demo\nCOPY version /etc/\n")
     project.write("""
         services:
           web:
             build: .
             init: true
-            command: sh -c 'echo started $$(cat /etc/version /etc/settings /app/*); exec sleep 1000'
-            develop:
-              watch:
-                - {path: src, action: sync, target: /app, ignore: ["*.log"]}
-                - {path: settings, action: sync+restart, target: /etc/settings}
-                - {path: version, action: rebuild}
+            command: sh -c 'echo started $$(cat /etc/version); exec sleep 1000'
         """)
-    process = project.start("up --watch")
-    project.await_output("started 1111\n")
-    (project.folder / "src/gone").unlink()
-    (project.folder / "src/a.log").write_text("ignored")
-    project.replace_file("src/page", "2")
-    # `cat` fails if the sync deletes a file that the shell has just listed.
-    until(lambda: project.run("exec web sh -c", "cat /app/* 2>&1").stdout == "2", saying="the sync")
-    project.replace_file("settings", "3")
-    project.await_output("started 132\n")
-    (project.folder / "src/a.log").unlink()
-    project.replace_file("version", "4")
-    project.await_output("started 432\n")
+    process = project.start("up")
+    project.await_output("started 4\n")
     project.do("cp", str(project.folder / "version"), "web:/tmp/copy")
     project.do("cp web:/tmp/copy", str(project.folder / "back"))
     assert (project.folder / "back").read_text() == "4"
@@ -287,22 +263,14 @@ def test_watch_syncs_restarts_and_rebuilds(project: Project):
     assert "Removing image shop-web" in project.do("down --rmi local")
 
 
-def test_help_examples_of_watch_and_attach_work(project: Project):
-    def start_example(verb: str) -> None:
-        _comment, command = example_of(f"swarmctl compose {verb}").splitlines()
-        project.start(command.removeprefix("swarmctl compose "))
-
-    (project.folder / "page").write_text("first")
+def test_help_example_of_attach_works(project: Project):
     project.write("""
         services:
           web:
             <<: *demo
-            command: sh -c 'while sleep 0.2; do cat /tmp/page; done 2>/dev/null'
-            develop: {watch: [{path: page, action: sync, target: /tmp/page}]}
+            command: sh -c 'while sleep 0.2; do echo running; done'
         """)
-    start_example("watch")
-    project.await_output("Watch enabled")
-    project.replace_file("page", "edited\n")
-    project.await_output("Syncing service shop_web")
-    start_example("attach")
-    project.await_output("edited\n")
+    project.do("up -d")
+    _comment, command = example_of("swarmctl compose attach").splitlines()
+    project.start(command.removeprefix("swarmctl compose "))
+    project.await_output("running\n")

@@ -40,9 +40,6 @@ class AttachedUp:
     aborts_on: Callable[[int], bool]
     exit_code_from: str
     timeout_s: int | None
-    # With `--watch`, the run continues after all services stop, because a file change can restart
-    # them.
-    is_watching: bool
     _abort_code: int | None = None
     _selected_code: int | None = None
     _lock: threading.Lock = field(default_factory=threading.Lock)
@@ -75,7 +72,7 @@ class AttachedUp:
                     break
                 waiting = self.startup.check(states, self.names)
                 is_over = all(state.is_stopped for state in states if state.name in self.awaited)
-                if is_over and not waiting and not self.is_watching:
+                if is_over and not waiting:
                     return 0
         click.echo("Aborting on container exit...", err=True)
         self._stop_owned()

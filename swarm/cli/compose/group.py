@@ -49,7 +49,7 @@ from swarm.model.stacks import STACK_LABEL
 from swarm.version import VERSION
 
 _UNSUPPORTED = (
-    "commit", "export", "pause", "publish", "push", "unpause",
+    "commit", "export", "pause", "publish", "push", "unpause", "watch",
     "--all-resources", "--dry-run", "--parallel", "--verbose",
 )  # fmt: skip
 _PS_COLUMNS = (
@@ -82,7 +82,6 @@ _PS_COLUMNS = (
         lazy_verb("top", "compose.contents:top"),
         lazy_verb("up", "compose.up:up"),
         lazy_verb("wait", "compose.running:wait"),
-        lazy_verb("watch", "compose.up:watch"),
     ),
     help="Define and run multi-container applications",
     unsupported=_UNSUPPORTED,

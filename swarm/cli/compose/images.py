@@ -90,7 +90,7 @@ def select_builds(client: Client, stack: Stack, flags: Mapping[str, Any]) -> Sta
     builds: list[Build] = []
     for one in () if flags.get("no_build") else stack.builds:
         policy = stack.workflows[f"{stack.name}_{one.service}"].pull_policy
-        if flags["build"] or flags.get("watch") or policy == "build":
+        if flags["build"] or policy == "build":
             builds.append(one)
         elif Path(one.context).is_dir() or find_image(client, one.image) is None:
             builds.append(replace(one, is_lazy=True))

@@ -1,8 +1,7 @@
-"""`swarmctl compose up`, `create` and `watch`: deploy a project by the rules of Docker Compose."""
+"""`swarmctl compose up` and `create`: deploy a project by the rules of Docker Compose."""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -20,7 +19,6 @@ from swarm.cli.compose.project_files import import_flag, prepare_files, print_im
 from swarm.cli.compose.running import parse_scale
 from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.stop import timeout_option
-from swarm.cli.compose.watcher import Watcher
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import (
@@ -51,7 +49,7 @@ from swarm.model.limits import NAME_LENGTH_MAX
 
 _FOREGROUND_FLAGS = (
     "abort_on_container_exit", "abort_on_container_failure", "exit_code_from", "attach",
-    "attach_dependencies", "watch",
+    "attach_dependencies",
 )  # fmt: skip
 _CONFLICTS = (
     *((one, other) for one in ("detach", "wait", "no_start") for other in _FOREGROUND_FLAGS),
@@ -60,7 +58,6 @@ _CONFLICTS = (
     ("force_recreate", "no_recreate"),
     ("always_recreate_deps", "no_recreate"),
     ("build", "no_build"),
-    ("watch", "no_build"),
 )
 
 registry_auth_option = docker_bool_option(
@@ -94,7 +91,9 @@ _create_flags = option_group(
 
 
 @docker_command(
-    "up", help="Create and start containers", unsupported=("--menu", "--renew-anon-volumes", "-V")
+    "up",
+    help="Create and start containers",
+    unsupported=("--menu", "--renew-anon-volumes", "-V", "--watch", "-w"),
 )
 @docker_bool_option(
     "--abort-on-container-exit", help="Stop all containers if any container was stopped"
@@ -127,9 +126,6 @@ _create_flags = option_group(
     "--wait", help="Wait for services to be running|healthy. Implies detached mode."
 )
 @wait_timeout_flag
-@docker_bool_option(
-    "--watch", "-w", help="Watch source code and rebuild/refresh containers when files are updated"
-)
 @_create_flags
 @click.pass_obj
 def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
@@ -137,11 +133,6 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     named = _find_names(stack, services) or stack.names
     if flags["plan"]:
         return _plan(Deployment.prepare(options.session, stack, files, flags), named, flags)
-    watcher = None
-    if flags["watch"]:
-        watcher = Watcher(
-            options.session.client, stack, named, quiet=flags["quiet_build"] or flags["quiet"]
-        )
     deployment = Deployment.prepare(options.session, stack, files, flags)
     startup = Startup(deployment.before, must_run=flags["wait"], quiet=flags["quiet"])
     is_attached = not (flags["detach"] or flags["wait"] or flags["no_start"])
@@ -151,8 +142,6 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
         print_warnings(["--timeout has no effect in the background. Set stop_grace_period."])
     foreground = _foreground(options.session, stack, named, startup, flags) if is_attached else None
     _submit(deployment, named, flags)
-    if watcher is not None:
-        threading.Thread(target=watcher.run, daemon=True).start()
     if foreground is not None:
         return foreground.run()
     if not flags["no_start"]:
@@ -172,28 +161,6 @@ def create(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> 
     stack, files = _read_request(options, services, flags)
     deployment = Deployment.prepare(options.session, stack, files, flags)
     _submit(deployment, _find_names(stack, services) or stack.names, flags)
-
-
-@docker_command(
-    "watch", help="Rebuild or refresh containers when files are updated", unsupported=("--prune",)
-)
-@docker_bool_option("--no-up", help="Do not build & start services before watching")
-@docker_bool_option("--quiet", help="Hide build output")
-@registry_auth_option
-@click.argument("services", metavar="SERVICE", nargs=-1)
-@click.pass_obj
-def watch(options: ComposeOptions, services: tuple[str, ...], no_up: bool, **flags: Any) -> None:
-    client, stack = options.session.client, options.load_stack(services)
-    print_notes(stack.notes)
-    named = _find_names(stack, services) or stack.names
-    files = prepare_files(client, stack, (), quiet=no_up, prefers_binds=True)
-    watcher = Watcher(client, stack, named, quiet=flags["quiet"])
-    if not no_up:
-        flags |= {"build": True, "pull": "policy", "quiet_build": False}
-        deployment = Deployment.prepare(options.session, stack, files, flags)
-        deployment.submit()
-        Startup(deployment.before).wait(client, stack.names)
-    watcher.run()
 
 
 @dataclass(frozen=True)
@@ -373,7 +340,6 @@ def _foreground(
         aborts_on=lambda code: on_exit or (on_failure and code != 0),
         exit_code_from=next(iter(selected), ""),
         timeout_s=flags["timeout"],
-        is_watching=flags["watch"],
     )
 
 

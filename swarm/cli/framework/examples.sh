@@ -303,8 +303,6 @@ services:
   web:
     build: .
     ports: ["8090:8000"]
-    develop:
-      watch: [{path: ., action: rebuild}]
   db:
     image: registry.example.com/db
 END
@@ -368,8 +366,6 @@ swarmctl compose images
 swarmctl compose volumes
 # See what a service prints. End it with Ctrl-C
 swarmctl compose attach web
-# Start the services, and apply your edits as they happen. End it with Ctrl-C
-swarmctl compose watch
 # Run two copies of a service
 swarmctl compose scale web=2
 

@@ -1,18 +1,12 @@
 """What `compose up` and `compose run` deploy, and when they end."""
 
 import base64
-import io
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
 
 from swarm import api
-from swarm.cli.compose.watcher import _WatchedService
-from swarm.client import Client, SwarmError
-from swarm.client.endpoints import parse_endpoints
-from swarm.client.operations.stacks import read_project, read_stack
 
 SHOP = """\
 name: shop
@@ -213,7 +207,6 @@ def test_wait_timeout_names_the_service_that_is_missing(deployed, cluster, swarm
         ("up -d --exit-code-from web", "--detach and --exit-code-from are incompatible"),
         ("up --build --no-build", "--build and --no-build are incompatible"),
         ("up --exit-code-from wep", "no such service: wep"),
-        ("up --watch", "None of the selected services is configured for watch."),
         ("run -P -p 81:80 web", "--service-ports and --publish are incompatible"),
         ("run --name shop_db web", "The name shop_db is already in use."),
     ],
@@ -254,37 +247,19 @@ def test_run_deploys_a_copy_of_the_service(deployed, swarmctl, words, command, p
     assert swarmctl("compose", "ps", "--services").out == "db\n"
 
 
-def test_watch_repeats_only_the_copies_that_failed(
-    deployed, cluster, manager, swarmctl, monkeypatch, capfd
-):
-    def write_files(task_id, _folder, chunks):
-        if task_id in failing_ids:
-            raise SwarmError("the node is busy")
-        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
-            copied.append((task_id, *archive.getnames()))
-
+@pytest.mark.parametrize("command", ["compose up -d", "stack deploy -c compose.yaml shop"])
+def test_develop_section_is_ignored(deployed, swarmctl, command):
     Path("compose.yaml").write_text(
-        "services: {web: {image: web, scale: 2, develop: {watch: "
-        "[{path: src, action: sync, target: /app}]}}}"
+        "name: shop\nservices: {db: {image: db, develop: {watch: [{path: ., action: rebuild}]}}}"
     )
-    Path("src").mkdir()
-    assert swarmctl("compose", "-p", "shop", "up", "-d").code == 0
-    first, second = cluster.tasks
-    stack = read_stack(read_project(["compose.yaml"], {}), "shop")
-    with Client(parse_endpoints([manager.host])) as client:
-        monkeypatch.setattr(client.tasks, "write_files", write_files)
-        service = _WatchedService(client, stack, quiet=True)
-        for name in ("one", "two"):
-            Path("src", name).touch()
-            failing_ids, copied = {first}, []
-            service.apply_changes()
-            service.apply_changes()
-            assert copied == [(second, f"app/{name}")]
-            assert capfd.readouterr().err.count("the node is busy") == 1
-            failing_ids = set()
-            service.apply_changes()
-            service.apply_changes()
-            assert copied == [(second, f"app/{name}"), (first, f"app/{name}")]
+    done = swarmctl(*command.split())
+    assert (done.code, len(deployed), "develop" in done.err) == (0, 1, False), done
+
+
+@pytest.mark.parametrize("words", ["watch", "up --watch"])
+def test_watch_is_not_supported(deployed, swarmctl, words):
+    done = swarmctl("compose", *words.split())
+    assert (done.code, deployed, "is not supported" in done.err) == (125, [], True), done
 
 
 @pytest.mark.parametrize("command", ["compose up -d", "stack deploy -c compose.yaml shop"])
