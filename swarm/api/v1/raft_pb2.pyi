@@ -44,39 +44,14 @@ class _ConfChangeTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ConfCh
     DESCRIPTOR: _descriptor.EnumDescriptor
     CONF_CHANGE_ADD_NODE: _ConfChangeType.ValueType  # 0
     CONF_CHANGE_REMOVE_NODE: _ConfChangeType.ValueType  # 1
-    CONF_CHANGE_UPDATE_NODE: _ConfChangeType.ValueType  # 2
     CONF_CHANGE_ADD_LEARNER_NODE: _ConfChangeType.ValueType  # 3
 
 class ConfChangeType(_ConfChangeType, metaclass=_ConfChangeTypeEnumTypeWrapper): ...
 
 CONF_CHANGE_ADD_NODE: ConfChangeType.ValueType  # 0
 CONF_CHANGE_REMOVE_NODE: ConfChangeType.ValueType  # 1
-CONF_CHANGE_UPDATE_NODE: ConfChangeType.ValueType  # 2
 CONF_CHANGE_ADD_LEARNER_NODE: ConfChangeType.ValueType  # 3
 Global___ConfChangeType: _TypeAlias = ConfChangeType  # noqa: Y015
-
-class _ConfChangeTransition:
-    ValueType = _typing.NewType("ValueType", _builtins.int)
-    V: _TypeAlias = ValueType  # noqa: Y015
-
-class _ConfChangeTransitionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ConfChangeTransition.ValueType], _builtins.type):
-    DESCRIPTOR: _descriptor.EnumDescriptor
-    CONF_CHANGE_TRANSITION_AUTO: _ConfChangeTransition.ValueType  # 0
-    """Use a simple change if at most one voter changes. Otherwise use joint consensus with
-    auto-leave.
-    """
-    CONF_CHANGE_TRANSITION_JOINT_IMPLICIT: _ConfChangeTransition.ValueType  # 1
-    CONF_CHANGE_TRANSITION_JOINT_EXPLICIT: _ConfChangeTransition.ValueType  # 2
-
-class ConfChangeTransition(_ConfChangeTransition, metaclass=_ConfChangeTransitionEnumTypeWrapper): ...
-
-CONF_CHANGE_TRANSITION_AUTO: ConfChangeTransition.ValueType  # 0
-"""Use a simple change if at most one voter changes. Otherwise use joint consensus with
-auto-leave.
-"""
-CONF_CHANGE_TRANSITION_JOINT_IMPLICIT: ConfChangeTransition.ValueType  # 1
-CONF_CHANGE_TRANSITION_JOINT_EXPLICIT: ConfChangeTransition.ValueType  # 2
-Global___ConfChangeTransition: _TypeAlias = ConfChangeTransition  # noqa: Y015
 
 class _MessageType:
     ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -84,9 +59,7 @@ class _MessageType:
 
 class _MessageTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MessageType.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
-    MSG_HUP: _MessageType.ValueType  # 0
-    MSG_BEAT: _MessageType.ValueType  # 1
-    MSG_PROP: _MessageType.ValueType  # 2
+    MSG_UNSPECIFIED: _MessageType.ValueType  # 0
     MSG_APP: _MessageType.ValueType  # 3
     MSG_APP_RESP: _MessageType.ValueType  # 4
     MSG_VOTE: _MessageType.ValueType  # 5
@@ -94,10 +67,6 @@ class _MessageTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MessageTy
     MSG_SNAP: _MessageType.ValueType  # 7
     MSG_HEARTBEAT: _MessageType.ValueType  # 8
     MSG_HEARTBEAT_RESP: _MessageType.ValueType  # 9
-    MSG_UNREACHABLE: _MessageType.ValueType  # 10
-    MSG_SNAP_STATUS: _MessageType.ValueType  # 11
-    MSG_CHECK_QUORUM: _MessageType.ValueType  # 12
-    MSG_TRANSFER_LEADER: _MessageType.ValueType  # 13
     MSG_TIMEOUT_NOW: _MessageType.ValueType  # 14
     MSG_READ_INDEX: _MessageType.ValueType  # 15
     MSG_READ_INDEX_RESP: _MessageType.ValueType  # 16
@@ -106,9 +75,7 @@ class _MessageTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MessageTy
 
 class MessageType(_MessageType, metaclass=_MessageTypeEnumTypeWrapper): ...
 
-MSG_HUP: MessageType.ValueType  # 0
-MSG_BEAT: MessageType.ValueType  # 1
-MSG_PROP: MessageType.ValueType  # 2
+MSG_UNSPECIFIED: MessageType.ValueType  # 0
 MSG_APP: MessageType.ValueType  # 3
 MSG_APP_RESP: MessageType.ValueType  # 4
 MSG_VOTE: MessageType.ValueType  # 5
@@ -116,10 +83,6 @@ MSG_VOTE_RESP: MessageType.ValueType  # 6
 MSG_SNAP: MessageType.ValueType  # 7
 MSG_HEARTBEAT: MessageType.ValueType  # 8
 MSG_HEARTBEAT_RESP: MessageType.ValueType  # 9
-MSG_UNREACHABLE: MessageType.ValueType  # 10
-MSG_SNAP_STATUS: MessageType.ValueType  # 11
-MSG_CHECK_QUORUM: MessageType.ValueType  # 12
-MSG_TRANSFER_LEADER: MessageType.ValueType  # 13
 MSG_TIMEOUT_NOW: MessageType.ValueType  # 14
 MSG_READ_INDEX: MessageType.ValueType  # 15
 MSG_READ_INDEX_RESP: MessageType.ValueType  # 16
@@ -185,40 +148,25 @@ Global___HardState: _TypeAlias = HardState  # noqa: Y015
 
 @_typing.final
 class ConfState(_message.Message):
-    """A configuration of the group. While voters_outgoing is not empty it is a joint one
-    (Raft dissertation, section 4.3).
-    """
+    """A configuration of the group."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     VOTERS_FIELD_NUMBER: _builtins.int
     LEARNERS_FIELD_NUMBER: _builtins.int
-    VOTERS_OUTGOING_FIELD_NUMBER: _builtins.int
-    LEARNERS_NEXT_FIELD_NUMBER: _builtins.int
-    AUTO_LEAVE_FIELD_NUMBER: _builtins.int
-    auto_leave: _builtins.bool
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def learners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
-    @_builtins.property
-    def voters_outgoing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
-    @_builtins.property
-    def learners_next(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Voters of the outgoing half that become learners when the joint state is left."""
-
     def __init__(
         self,
         *,
         voters: _abc.Iterable[_builtins.int] | None = ...,
         learners: _abc.Iterable[_builtins.int] | None = ...,
-        voters_outgoing: _abc.Iterable[_builtins.int] | None = ...,
-        learners_next: _abc.Iterable[_builtins.int] | None = ...,
-        auto_leave: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_leave", b"auto_leave", "learners", b"learners", "learners_next", b"learners_next", "voters", b"voters", "voters_outgoing", b"voters_outgoing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["learners", b"learners", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -248,28 +196,25 @@ Global___ConfChangeSingle: _TypeAlias = ConfChangeSingle  # noqa: Y015
 
 @_typing.final
 class ConfChange(_message.Message):
-    """A set of configuration changes. An empty set leaves a joint configuration."""
+    """A change of one member (Raft dissertation, section 4.1)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSITION_FIELD_NUMBER: _builtins.int
-    CHANGES_FIELD_NUMBER: _builtins.int
+    SINGLE_FIELD_NUMBER: _builtins.int
     CONTEXT_FIELD_NUMBER: _builtins.int
-    transition: Global___ConfChangeTransition.ValueType
     context: _builtins.bytes
     """A serialized MemberChange (store.proto) with the member's node id and addresses."""
     @_builtins.property
-    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConfChangeSingle]: ...
+    def single(self) -> Global___ConfChangeSingle: ...
     def __init__(
         self,
         *,
-        transition: Global___ConfChangeTransition.ValueType = ...,
-        changes: _abc.Iterable[Global___ConfChangeSingle] | None = ...,
+        single: Global___ConfChangeSingle | None = ...,
         context: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["single", b"single"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "context", b"context", "transition", b"transition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "single", b"single"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

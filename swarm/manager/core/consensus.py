@@ -19,7 +19,7 @@ from swarm import api
 from swarm.manager.core import effects
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
 from swarm.manager.core.raft.config import Rng
-from swarm.manager.core.raft.errors import ProposalDropped, StepLocalMessage, StepPeerNotFound
+from swarm.manager.core.raft.errors import ProposalDropped, StepInvalidMessage, StepPeerNotFound
 from swarm.manager.core.reads import Reads
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.snapshot import StoreImage
@@ -30,9 +30,6 @@ from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT
 _READYS_PER_TURN = 4
 # Yield to the event loop after applying this many store changes. Each takes about 20 µs.
 _CHANGES_PER_TURN = 200
-# Raft returns at most this many bytes of committed entries at a time.
-_APPLY_BYTES = 64 << 10
-_UNCOMMITTED_BYTES_MAX = 64 << 20
 # Postpone log compaction by up to this many snapshot intervals if a follower is lagging. Otherwise,
 # by the time the follower has received a snapshot, the entries it needs next could be gone.
 _KEPT_INTERVALS_MAX = 2
@@ -122,17 +119,10 @@ class Consensus:
                 election_tick=self.timing.election_ticks,
                 heartbeat_tick=self.timing.heartbeat_ticks,
                 applied=snapshot.index,
-                async_storage_writes=True,
                 max_size_per_msg=self.timing.message_bytes,
-                max_committed_size_per_ready=_APPLY_BYTES,
-                max_uncommitted_size=_UNCOMMITTED_BYTES_MAX,
-                check_quorum=True,
-                pre_vote=True,
-                disable_proposal_forwarding=True,
-                step_down_on_removal=True,
             )
         )
-        if list(self.conf_state.voters) == [self.raft_id] and not self.conf_state.voters_outgoing:
+        if list(self.conf_state.voters) == [self.raft_id]:
             # A cluster's only voter can elect itself without waiting for the election timeout.
             self.node.campaign()
 
@@ -220,13 +210,11 @@ class Consensus:
         """Propose a membership change. Return None on success, or the reason for failure."""
         if (size := change.ByteSize()) > ENTRY_BYTES_MAX:
             return str(EntryTooLarge(size))
-        obstacle = self.node.conf_change_obstacle(change)
-        if obstacle is None:
-            try:
-                self.node.propose_conf_change(change)
-            except ProposalDropped as dropped:
-                return str(dropped)
-        return obstacle
+        try:
+            self.node.propose_conf_change(change)
+        except ProposalDropped as dropped:
+            return str(dropped)
+        return None
 
     @property
     def leading(self) -> bool:
@@ -399,9 +387,9 @@ class Consensus:
     def _step_message(self, message: api.Message) -> None:
         try:
             self.node.step(message)
-        except (ProposalDropped, StepLocalMessage, StepPeerNotFound):
-            # Ignore messages from removed peers and local-only message types. RaftCorrupt is not
-            # caught, because a manager that has lost part of its log must stop.
+        except (StepInvalidMessage, StepPeerNotFound):
+            # Ignore messages from removed peers, and those without a sender or term. RaftCorrupt is
+            # not caught, because a manager that has lost part of its log must stop.
             pass
 
     def _transfer_if_disk_hangs(self, now: float, tick_s: float) -> None:

@@ -181,10 +181,10 @@ class Leadership:
             self._wake_at = self._wake_at if self._proposals else float("-inf")
         if entry.conf_change is not None:
             self._reconciler.conf_change_done()
-            for single in entry.conf_change.changes:
-                token = self._joining.pop(single.node_id, None)
-                if token is not None:
-                    out.append(JoinAnswer(token, single.node_id))
+            raft_id = entry.conf_change.single.node_id
+            token = self._joining.pop(raft_id, None)
+            if token is not None:
+                out.append(JoinAnswer(token, raft_id))
         self._changes.extend(entry.changes)
 
     def run_reconciler(self, now: float, now_ns: int, out: list[Effect]) -> None:
@@ -285,8 +285,6 @@ def _learner_change(event: JoinRaft, now_ns: int) -> api.ConfChange:
         learner=True,
     )
     return api.ConfChange(
-        changes=[
-            api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=event.raft_id)
-        ],
+        single=api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=event.raft_id),
         context=api.MemberChange(member=member, proposed_at_ns=now_ns).SerializeToString(),
     )

@@ -156,7 +156,7 @@ class DiskFaults:
         hosts = [h for h in self._cluster.managers() if h.responsive and h.raft_id in conf.voters]
         settled = all(node.role == node.spec.role for node in store.nodes())
         whole = len(hosts) == len(conf.voters) == len(wanted) == len(self._cluster.manager_names())
-        if len(hosts) < 3 or not settled or not whole or conf.voters_outgoing or conf.learners:
+        if len(hosts) < 3 or not settled or not whole or conf.learners:
             return None
         return self._rng.choice(hosts)
 

@@ -127,7 +127,7 @@ class RaftInvariants:
         now = host.live_core.consensus.node.raft.tracker.config
         if self._has_quorum(host, commit, before) or self._has_quorum(host, commit, now):
             return
-        voters = now.voters.ids()
+        voters = now.voters
         durable = [raft_id for raft_id in voters if self._synced_index(host, raft_id) >= commit]
         raise Violation(
             "a quorum has what is committed",
@@ -136,12 +136,8 @@ class RaftInvariants:
         )
 
     def _has_quorum(self, host: ManagerHost, commit: int, config: TrackerConfig) -> bool:
-        halves = (config.voters.incoming, config.voters.outgoing)
-        return all(
-            2 * sum(self._synced_index(host, raft_id) >= commit for raft_id in voters) > len(voters)
-            for voters in halves
-            if voters
-        )
+        synced = sum(self._synced_index(host, raft_id) >= commit for raft_id in config.voters)
+        return 2 * synced > len(config.voters)
 
     def _synced_index(self, leader: ManagerHost, raft_id: int) -> int:
         if raft_id == leader.raft_id:

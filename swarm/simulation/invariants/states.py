@@ -14,8 +14,8 @@ _LAG_MAX = 8
 _ROLES = {role: number for number, role in enumerate(Role)}
 
 # One manager's Raft state: its role, term, last index, commit index, applied index and first index,
-# and its numbers of voters, outgoing voters and learners.
-_RaftState = tuple[int, int, int, int, int, int, int, int, int]
+# and its numbers of voters and learners.
+_RaftState = tuple[int, int, int, int, int, int, int, int]
 
 
 class States:
@@ -54,8 +54,7 @@ def _raft_state(core: ManagerCore) -> _RaftState:
         consensus.applied_index,
         log.first_index(),
         len(conf.voters),
-        len(conf.voters_outgoing),
-        len(conf.learners) + len(conf.learners_next),
+        len(conf.learners),
     )
 
 

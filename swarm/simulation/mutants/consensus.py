@@ -49,16 +49,12 @@ def commit_old_term(real: Real, self: RaftLog, index: int, term: int) -> bool:
 @mutant(MajorityConfig.committed_index)
 def quorum_off_by_one(real: Real, self: MajorityConfig, acked: Mapping[int, int]) -> int:
     """Plant a bug that treats exactly half of the voters as a majority."""
-    if not self:
-        return (1 << 64) - 1
     indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
     return indexes[(len(indexes) - 1) // 2]
 
 
 @mutant(MajorityConfig.vote_result, part_of="quorum-off-by-one")
 def half_wins_election(real: Real, self: MajorityConfig, votes: Mapping[int, bool]) -> VoteResult:
-    if not self:
-        return VoteResult.WON
     granted = sum(votes.get(voter, False) for voter in self)
     missing = sum(voter not in votes for voter in self)
     needed = (len(self) + 1) // 2

@@ -110,14 +110,13 @@ class Membership:
         if self._waits_until is not None and now < self._waits_until:
             decision.again_at = self._waits_until
             return decision
-        if not status.conf_state.voters_outgoing:
-            check = _Check(view, members, status, now, now_ns, decision)
-            for act in (self._remove_stale, self._promote_learner, self._remove_demoted):
-                act(check)
-                if decision.raft is not None:
-                    is_transfer = isinstance(decision.raft, TransferLeadership)
-                    self._waits_until = now + (TRANSFER_S if is_transfer else REPEAT_S)
-                    break
+        check = _Check(view, members, status, now, now_ns, decision)
+        for act in (self._remove_stale, self._promote_learner, self._remove_demoted):
+            act(check)
+            if decision.raft is not None:
+                is_transfer = isinstance(decision.raft, TransferLeadership)
+                self._waits_until = now + (TRANSFER_S if is_transfer else REPEAT_S)
+                break
         if has_learners or decision.raft is not None:
             decision.again_at = now + RECHECK_S
         return decision
@@ -258,5 +257,5 @@ def _conf_change(
 ) -> ProposeConfChange:
     context = api.MemberChange(member=member, proposed_at_ns=now_ns).SerializeToString()
     change = api.ConfChangeSingle(type=kind, node_id=member.raft_id)
-    conf_change = api.ConfChange(changes=[change], context=context)
+    conf_change = api.ConfChange(single=change, context=context)
     return ProposeConfChange(conf_change, f"member {member.node_id}: {reason}")

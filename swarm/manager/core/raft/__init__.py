@@ -23,48 +23,49 @@ Call `tick`, `step` and `propose` as events arrive, and then::
 
     while node.has_ready():
         ready = node.ready()
-        save(ready.snapshot, ready.entries, ready.hard_state)
         send(ready.messages)
-        restore(ready.snapshot)
-        apply(ready.committed_entries)
-        node.advance(ready)
+        writes.put(ready)     # save, send(ready.messages_after_append), node.persisted(ready)
+        applies.put(ready)    # restore the snapshot, apply the entries, node.applied(index)
 
-- Save Readys in order, and their parts in the order shown. Sync if `must_sync` is set or there is a
-  snapshot.
+Several Readys can be in progress, so a leader replicates while it writes to its own disk (Raft
+dissertation, 10.2.1). An entry is applied only after it is on the local disk.
+
+- Save Readys in order: first the snapshot, then the entries, then the HardState. Sync if
+  `must_sync` is set or there is a snapshot.
+- `persisted` also acknowledges all earlier Readys, so they can share an fsync. Call it even for a
+  Ready that writes nothing, because the node may be waiting for its own pre-vote.
 - Pass each ENTRY_CONF_CHANGE to `apply_conf_change`. An empty normal entry is a leader's first
-  entry or a rejected change, and counts as applied too.
+  entry, and counts as applied too.
 - Messages may be lost, duplicated or reordered, but a lost MSG_SNAP must be reported with
   `report_snapshot`.
 
-With `Config.async_storage_writes`, a leader replicates while it writes to its own disk (Raft
-dissertation, 10.2.1), and several Readys can be in progress::
-
-    while node.has_ready():
-        ready = node.ready()
-        send(ready.messages)
-        writes.put(ready)     # save, send(ready.messages_after_append), node.persisted(ready)
-        applies.put(ready)    # restore, apply, node.applied(ready.last_applied_index())
-
-`persisted` also acknowledges all earlier Readys, so they can share an fsync. Call it even for a
-Ready that writes nothing, because the node may be waiting for its own pre-vote.
+Elections
+---------
+A node raises its term only after it has won a pre-vote (dissertation, 9.6). A node that has heard
+from a leader within an election timeout ignores requests for votes (4.2.3). We call this time the
+lease. Together, these rules keep a node that returns from a partition from deposing the leader.
+A leader steps down if no quorum answers it (6.2). Reads never rely on the lease.
 
 Proposals and membership
 ------------------------
-A proposal's outcome is unknown until its entry is committed or another entry takes its index.
-Proposers therefore retry, and the state machine must recognise duplicates.
+Only the leader accepts proposals. A proposal's outcome is unknown until its entry is committed or
+another entry takes its index. Proposers therefore retry, and the state machine must recognise
+duplicates.
 
-Only one configuration change runs at a time, and it takes effect when it is applied. Changing
-several voters goes through a joint configuration (dissertation, 4.3), which is left automatically
-unless the transition is explicit. A removed node isn't notified.
+A configuration change adds, promotes or removes one member (dissertation, 4.1). Only one runs at a
+time, and it takes effect when it is applied. A removed node isn't notified. A leader steps down
+when it applies its own removal or demotion.
 
 Differences from etcd/raft
 --------------------------
+- PreVote, CheckQuorum, AsyncStorageWrites, StepDownOnRemoval and DisableProposalForwarding are
+  always on. There are no lease-based reads and no joint configurations.
 - A candidate becomes leader only after its own vote is durable.
 - Late acknowledgements of overwritten entries are detected exactly, not by term.
 - A snapshot's configuration takes effect only after the snapshot is applied.
 - A vote rejection carries the commit index, for voters that missed the end of a change.
 - The leader numbers read requests.
-- An invalid configuration change is rejected when it is proposed.
+- An invalid or early configuration change is rejected when it is proposed, and isn't logged.
 """
 
 from swarm.manager.core.raft.config import Config

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -17,26 +16,11 @@ class Rng(Protocol):
         ...
 
 
-class ReadOnlyOption(enum.Enum):
-    """How a leader confirms that it is still the leader before serving a read."""
-
-    SAFE = "safe"
-    """A quorum confirms the leadership after each read request. This is the default."""
-    LEASE_BASED = "lease-based"
-    """The leader relies on its lease, so clock drift can cause stale reads.
-
-    It requires check_quorum.
-    """
-
-
 @dataclass(slots=True, kw_only=True)
 class Config:
-    """The settings of a Raft node, with etcd/raft's defaults.
+    """The settings of a Raft node.
 
     Sizes are in bytes and times in ticks. Invalid values raise ValueError.
-
-    Enable `check_quorum` and `pre_vote` in production. Without them, a node that returns from a
-    partition deposes a healthy leader, and an isolated leader never steps down.
     """
 
     id: int
@@ -50,28 +34,13 @@ class Config:
 
     The storage must return the membership as of this index.
     """
-    async_storage_writes: bool = False
-    """Whether the node may continue while earlier disk writes are still in progress.
-
-    If so, entries are applied only after they are on the local disk.
-    """
     max_size_per_msg: int = 1 << 20
-    max_committed_size_per_ready: int = 0
-    """The maximum size of the entries being applied at one time. 0 means max_size_per_msg."""
-    max_uncommitted_size: int = 0
-    """Proposals are dropped while this many bytes are still unapplied. 0 means no limit."""
+    max_committed_size_per_ready: int = 64 << 10
+    """The maximum size of the entries being applied at one time."""
+    max_uncommitted_size: int = 64 << 20
+    """Proposals are dropped while this many bytes are still unapplied."""
     max_inflight_msgs: int = 256
-    max_inflight_bytes: int = 0
-    """The maximum size of unacknowledged entries per follower. 0 means no limit."""
-    check_quorum: bool = False
-    pre_vote: bool = False
-    read_only: ReadOnlyOption = ReadOnlyOption.SAFE
-    disable_proposal_forwarding: bool = False
-    """Whether a follower drops proposals instead of forwarding them to the leader."""
-    disable_conf_change_validation: bool = False
-    """Whether to skip validating membership changes. If so, propose only one at a time."""
-    step_down_on_removal: bool = False
-    """Whether a leader steps down immediately when it is removed or demoted."""
+    """The maximum number of unacknowledged appends per follower."""
 
     def __post_init__(self) -> None:
         if not 0 < self.id < 2**64:
@@ -85,10 +54,3 @@ class Config:
             )
         if self.max_inflight_msgs <= 0:
             raise ValueError(f"max_inflight_msgs {self.max_inflight_msgs} must be greater than 0")
-        if 0 < self.max_inflight_bytes < self.max_size_per_msg:
-            raise ValueError(
-                f"max_inflight_bytes {self.max_inflight_bytes} must not be below "
-                f"max_size_per_msg {self.max_size_per_msg}"
-            )
-        if self.read_only is ReadOnlyOption.LEASE_BASED and not self.check_quorum:
-            raise ValueError("read_only LEASE_BASED needs check_quorum")

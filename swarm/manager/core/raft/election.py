@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.raft.quorum import VoteResult
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import Role
-from swarm.manager.core.raft.replication import append_entries, broadcast_append
+from swarm.manager.core.raft.replication import append_entry, broadcast_append
 
 CAMPAIGN_TRANSFER = b"CampaignTransfer"
 """Marks vote requests from a leadership transfer, which may depose a healthy leader."""
@@ -20,10 +20,6 @@ class Campaign(enum.Enum):
     PRE_ELECTION = "pre-election"
     ELECTION = "election"
     TRANSFER = "transfer"
-
-
-def start_election(raft: Raft) -> None:
-    start_campaign(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
 
 
 def start_campaign(raft: Raft, kind: Campaign) -> None:
@@ -56,7 +52,7 @@ def _request_votes(raft: Raft, kind: Campaign) -> None:
         request, response, term = api.MSG_VOTE, api.MSG_VOTE_RESP, raft.term
     last_index, last_term = raft.log.last_index(), raft.log.last_term()
     context = CAMPAIGN_TRANSFER if kind is Campaign.TRANSFER else b""
-    for node in sorted(raft.tracker.config.voters.ids()):
+    for node in sorted(raft.tracker.config.voters):
         if node == raft.id:
             raft.send(api.Message(type=response, to=node, term=term))
         else:
@@ -152,5 +148,5 @@ def _start_leading(raft: Raft) -> None:
     # wait for a commit in this term (Ongaro, raft-dev 2015).
     raft.pending_conf_index = raft.log.last_index()
     # A leader can commit older entries only together with an entry of its own term (Raft, 8).
-    append_entries(raft, [api.Entry()])
+    append_entry(raft, api.Entry())
     broadcast_append(raft)

@@ -8,14 +8,11 @@ class RaftError(Exception):
 
 
 class ProposalDropped(RaftError):  # noqa: N818 - etcd's ErrProposalDropped
-    """A proposal was rejected and had no effect.
-
-    A forwarded proposal can also be dropped silently, so proposers retry with the same request id.
-    """
+    """A proposal was rejected and had no effect."""
 
 
-class StepLocalMessage(RaftError):  # noqa: N818 - etcd's ErrStepLocalMsg
-    """A peer sent a local-only message, or a message without a sender or term."""
+class StepInvalidMessage(RaftError):  # noqa: N818 - named like StepPeerNotFound
+    """A peer sent a request without a sender or term."""
 
 
 class StepPeerNotFound(RaftError):  # noqa: N818 - etcd's ErrStepPeerNotFound
@@ -43,7 +40,3 @@ class Unavailable(StorageError):  # noqa: N818 - etcd's ErrUnavailable
 
 class SnapshotOutOfDate(StorageError):  # noqa: N818 - etcd's ErrSnapOutOfDate
     """The storage already has a snapshot that is at least as recent as the given one."""
-
-
-class SnapshotTemporarilyUnavailable(StorageError):  # noqa: N818 - etcd's name
-    """The snapshot isn't ready yet. Raft asks again at the next heartbeat."""

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from swarm import api
-from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.election import Campaign, handle_vote_response, start_campaign
-from swarm.manager.core.raft.errors import ProposalDropped
 from swarm.manager.core.raft.membership import begin_restore
 from swarm.manager.core.raft.raft import NOBODY, Raft
-from swarm.manager.core.raft.ready import ReadState, Role
+from swarm.manager.core.raft.ready import ReadState
 
 
 def step_candidate(raft: Raft, message: api.Message) -> None:
@@ -20,8 +18,6 @@ def step_candidate(raft: Raft, message: api.Message) -> None:
         _FROM_LEADER[message.type](raft, message)
     elif message.type in (api.MSG_VOTE_RESP, api.MSG_PRE_VOTE_RESP):
         handle_vote_response(raft, message)
-    elif message.type == api.MSG_PROP:
-        raise ProposalDropped("there is no leader")
 
 
 def step_follower(raft: Raft, message: api.Message) -> None:
@@ -30,13 +26,7 @@ def step_follower(raft: Raft, message: api.Message) -> None:
         raft.election_elapsed = 0
         raft.lead = message.from_
         _FROM_LEADER[kind](raft, message)
-    elif kind == api.MSG_PROP:
-        if raft.lead == NOBODY:
-            raise ProposalDropped("there is no leader")
-        if raft.config.disable_proposal_forwarding:
-            raise ProposalDropped("this node does not lead, and forwards no proposals")
-        _forward_to_leader(raft, message)
-    elif kind in (api.MSG_READ_INDEX, api.MSG_TRANSFER_LEADER):
+    elif kind == api.MSG_READ_INDEX:
         _forward_to_leader(raft, message)
     elif kind == api.MSG_READ_INDEX_RESP:
         raft.read_states.append(ReadState(message.index, message.context))
@@ -45,17 +35,8 @@ def step_follower(raft: Raft, message: api.Message) -> None:
         start_campaign(raft, Campaign.TRANSFER)
 
 
-def forget_leader(raft: Raft) -> None:
-    """Forget the current leader, but keep the term and vote.
-
-    This does nothing with lease-based reads, which rely on followers not voting during the lease.
-    """
-    if raft.role is Role.FOLLOWER and raft.config.read_only is ReadOnlyOption.SAFE:
-        raft.lead = NOBODY
-
-
 def _forward_to_leader(raft: Raft, message: api.Message) -> None:
-    """Forward a request to the leader, keeping its original sender.
+    """Forward a read request to the leader, keeping its original sender.
 
     Drop a request that has come back to its sender. Otherwise it would loop between two nodes that
     each believe the other is the leader.
@@ -64,7 +45,6 @@ def _forward_to_leader(raft: Raft, message: api.Message) -> None:
         return
     forwarded = api.Message()
     forwarded.CopyFrom(message)
-    forwarded.term = 0
     forwarded.to = raft.lead
     raft.send(forwarded)
 

@@ -6,16 +6,13 @@ from collections.abc import Callable
 
 from swarm import api
 from swarm.manager.core.raft.progress import Progress, ProgressState
-from swarm.manager.core.raft.proposals import handle_proposal, propose_leaving_joint
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.reads import answer_confirmed_reads, release_held_reads, request_read
 from swarm.manager.core.raft.replication import broadcast_append, send_append
 
 
 def step_leader(raft: Raft, message: api.Message) -> None:
-    if message.type == api.MSG_PROP:
-        handle_proposal(raft, message)
-    elif message.type == api.MSG_READ_INDEX:
+    if message.type == api.MSG_READ_INDEX:
         request_read(raft, message)
     else:
         progress = raft.tracker.progress.get(message.from_)
@@ -95,16 +92,16 @@ def _handle_heartbeat_response(raft: Raft, message: api.Message, progress: Progr
         answer_confirmed_reads(raft)
 
 
-def _handle_transfer(raft: Raft, message: api.Message, progress: Progress) -> None:
-    """Transfer leadership to the message's sender as soon as its log has caught up.
+_FROM_MEMBERS: dict[int, Callable[[Raft, api.Message, Progress], None]] = {
+    api.MSG_APP_RESP: _handle_append_response,
+    api.MSG_HEARTBEAT_RESP: _handle_heartbeat_response,
+}
 
-    A transfer to the leader itself cancels the one in progress.
-    """
-    transferee = message.from_
-    if progress.is_learner or transferee == raft.lead_transferee:
-        return
-    if transferee == raft.id:
-        abandon_transfer(raft)
+
+def start_transfer(raft: Raft, transferee: int) -> None:
+    """Transfer leadership to another voter as soon as its log has caught up."""
+    progress = raft.tracker.progress.get(transferee)
+    if progress is None or progress.is_learner or transferee in (raft.id, raft.lead_transferee):
         return
     raft.election_elapsed = 0  # the transfer must finish within one election timeout
     raft.lead_transferee = transferee
@@ -112,20 +109,6 @@ def _handle_transfer(raft: Raft, message: api.Message, progress: Progress) -> No
         raft.send(api.Message(type=api.MSG_TIMEOUT_NOW, to=transferee))
     else:
         send_append(raft, transferee, even_if_empty=True)
-
-
-def abandon_transfer(raft: Raft) -> None:
-    """Cancel a leadership transfer and accept proposals again."""
-    if raft.lead_transferee != NOBODY:
-        raft.lead_transferee = NOBODY
-        propose_leaving_joint(raft)
-
-
-_FROM_MEMBERS: dict[int, Callable[[Raft, api.Message, Progress], None]] = {
-    api.MSG_APP_RESP: _handle_append_response,
-    api.MSG_HEARTBEAT_RESP: _handle_heartbeat_response,
-    api.MSG_TRANSFER_LEADER: _handle_transfer,
-}
 
 
 def check_quorum(raft: Raft) -> None:

@@ -174,24 +174,23 @@ class RaftLog:
         self.committed = self._restored = snapshot.index
         self.unstable.restore(snapshot)
 
-    def has_next_committed(self, *, allow_unstable: bool) -> bool:
+    def has_next_committed(self) -> bool:
         """Return True if committed entries are ready to be applied."""
         if self._applying_paused or self.applied < self._restored:
             return False
-        return self.applying < self._appliable_index(allow_unstable=allow_unstable)
+        return self.applying < self._appliable_index()
 
-    def next_committed(self, *, allow_unstable: bool) -> list[api.Entry]:
+    def next_committed(self) -> list[api.Entry]:
         """Return the next committed entries to apply, up to the size limit.
 
-        `allow_unstable` includes entries that aren't on the local disk yet. The result is empty
-        while a restored snapshot is waiting to be applied.
+        The result is empty while a restored snapshot is waiting to be applied.
         """
-        if not self.has_next_committed(allow_unstable=allow_unstable):
+        if not self.has_next_committed():
             return []
-        hi = self._appliable_index(allow_unstable=allow_unstable) + 1
+        hi = self._appliable_index() + 1
         return self.slice(self.applying + 1, hi, self._max_applying_size - self._applying_size)
 
-    def accept_applying(self, entries: Sequence[api.Entry], *, allow_unstable: bool) -> None:
+    def accept_applying(self, entries: Sequence[api.Entry]) -> None:
         """Mark these entries as being applied, and count them towards `max_applying_size`."""
         size = sum([entry_size(entry) for entry in entries])
         self.applying = entries[-1].index
@@ -199,7 +198,7 @@ class RaftLog:
         self._batches.append((self.applying, size, payload_size(entries)))
         self._applying_paused = (
             self._applying_size >= self._max_applying_size
-            or self.applying < self._appliable_index(allow_unstable=allow_unstable)
+            or self.applying < self._appliable_index()
         )
 
     def accept_snapshot(self, index: int) -> None:
@@ -219,5 +218,6 @@ class RaftLog:
         self._applying_paused = self._applying_size >= self._max_applying_size
         return settled
 
-    def _appliable_index(self, *, allow_unstable: bool) -> int:
-        return self.committed if allow_unstable else min(self.committed, self.unstable.offset - 1)
+    def _appliable_index(self) -> int:
+        """Return the last index that is both committed and on the local disk."""
+        return min(self.committed, self.unstable.offset - 1)

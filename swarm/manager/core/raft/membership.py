@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.raft import confchange
-from swarm.manager.core.raft.confchange import Changer, ConfigAndProgress
+from swarm.manager.core.raft.confchange import ConfigAndProgress
 from swarm.manager.core.raft.leader import advance_commit
 from swarm.manager.core.raft.raft import NOBODY, Raft, Restoring
 from swarm.manager.core.raft.reads import answer_confirmed_reads
 from swarm.manager.core.raft.ready import Role
 from swarm.manager.core.raft.replication import send_append
-from swarm.manager.core.raft.tracker import ProgressTracker
 
 
 def apply_conf_change(raft: Raft, change: api.ConfChange) -> api.ConfState:
     """Apply a committed configuration change. An invalid one raises ValueError."""
-    return _switch_to_config(raft, Changer(raft.tracker, raft.log.last_index()).change(change))
+    new = confchange.apply_change(raft.tracker, raft.log.last_index(), change)
+    return _switch_to_config(raft, new)
 
 
 def begin_restore(raft: Raft, snapshot: api.Snapshot) -> None:
@@ -25,10 +25,7 @@ def begin_restore(raft: Raft, snapshot: api.Snapshot) -> None:
     doesn't campaign until the snapshot is applied. Raise ValueError if the snapshot's membership is
     invalid.
     """
-    fresh = ProgressTracker(
-        max_inflight=raft.tracker.max_inflight, max_inflight_bytes=raft.tracker.max_inflight_bytes
-    )
-    config, progress = confchange.restore(fresh, snapshot.index, snapshot.conf_state)
+    config, progress = confchange.restore(raft.tracker, snapshot.index, snapshot.conf_state)
     raft.restoring = Restoring(snapshot.index, config, progress)
     raft.log.restore(snapshot)
 
@@ -48,16 +45,13 @@ def _switch_to_config(raft: Raft, new: ConfigAndProgress) -> api.ConfState:
         return state
     own = raft.own_progress
     if own is None or own.is_learner:
-        # By default, a leader that was removed stays leader until another node is elected, but no
-        # longer counts towards the quorum.
-        if raft.config.step_down_on_removal:
-            raft.become_follower(raft.term, NOBODY)
+        raft.become_follower(raft.term, NOBODY)
         return state
     if not advance_commit(raft):
         # Start replicating to new members now, instead of at the next heartbeat or proposal.
         for node in raft.tracker.peer_ids(raft.id):
             send_append(raft, node, even_if_empty=False)
     answer_confirmed_reads(raft)
-    if raft.lead_transferee not in raft.tracker.config.voters.ids():
+    if raft.lead_transferee not in raft.tracker.config.voters:
         raft.lead_transferee = NOBODY
     return state

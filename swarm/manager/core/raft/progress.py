@@ -9,48 +9,39 @@ from dataclasses import dataclass, field
 
 
 class Inflights:
-    """Limits the number and size of unacknowledged appends to one follower.
+    """Limits the number of unacknowledged appends to one follower."""
 
-    A `max_bytes` of 0 means no limit. One message may exceed the limit, so that a large entry never
-    gets stuck.
-    """
+    __slots__ = ("_window", "size")
 
-    __slots__ = ("_bytes", "_window", "max_bytes", "size")
-
-    def __init__(self, size: int = 256, max_bytes: int = 0) -> None:
+    def __init__(self, size: int = 256) -> None:
         self.size = size
-        self.max_bytes = max_bytes
-        self._bytes = 0
-        self._window: deque[tuple[int, int]] = deque()
+        self._window: deque[int] = deque()
 
-    def add(self, last_index: int, size_bytes: int) -> None:
+    def add(self, last_index: int) -> None:
         """Record an append message that was sent. The caller must check `full` first."""
         assert not self.full(), "an append was sent into a full window"
-        self._window.append((last_index, size_bytes))
-        self._bytes += size_bytes
+        self._window.append(last_index)
 
     def free_le(self, index: int) -> None:
         """Stop tracking the messages that the follower has acknowledged up to log index `index`."""
         window = self._window
-        while window and window[0][0] <= index:
-            self._bytes -= window.popleft()[1]
+        while window and window[0] <= index:
+            window.popleft()
 
     def full(self) -> bool:
         """Return True if no more appends may be sent until one is acknowledged."""
-        return len(self._window) >= self.size or 0 < self.max_bytes <= self._bytes
+        return len(self._window) >= self.size
 
     def count(self) -> int:
         return len(self._window)
 
     def clone(self) -> Inflights:
-        copied = Inflights(self.size, self.max_bytes)
+        copied = Inflights(self.size)
         copied._window.extend(self._window)
-        copied._bytes = self._bytes
         return copied
 
     def reset(self) -> None:
         self._window.clear()
-        self._bytes = 0
 
 
 class ProgressState(enum.Enum):
@@ -101,12 +92,12 @@ class Progress:
         self.next = index + 1
         self.sent_commit = index
 
-    def sent_entries(self, count: int, size_bytes: int) -> None:
+    def sent_entries(self, count: int) -> None:
         """Record that `count` entries were just sent to the follower."""
         if self.state is ProgressState.REPLICATE:
             if count:
                 self.next += count
-                self.inflights.add(self.next - 1, size_bytes)
+                self.inflights.add(self.next - 1)
             self.paused = self.inflights.full()
         elif count:
             self.paused = True

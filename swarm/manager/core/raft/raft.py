@@ -22,7 +22,6 @@ NOBODY = 0
 _WITH_OWN_TERM = frozenset(
     {api.MSG_VOTE, api.MSG_VOTE_RESP, api.MSG_PRE_VOTE, api.MSG_PRE_VOTE_RESP}
 )
-_WITHOUT_TERM = frozenset({api.MSG_PROP, api.MSG_READ_INDEX})
 _AFTER_APPEND = frozenset({api.MSG_APP_RESP, api.MSG_VOTE_RESP, api.MSG_PRE_VOTE_RESP})
 
 
@@ -46,12 +45,8 @@ class Raft:
     def __init__(self, config: Config) -> None:
         self.config = config
         self.id = config.id
-        self.log = RaftLog(
-            config.storage, config.max_committed_size_per_ready or config.max_size_per_msg
-        )
-        self.tracker = ProgressTracker(
-            max_inflight=config.max_inflight_msgs, max_inflight_bytes=config.max_inflight_bytes
-        )
+        self.log = RaftLog(config.storage, config.max_committed_size_per_ready)
+        self.tracker = ProgressTracker(max_inflight=config.max_inflight_msgs)
         self.term = 0
         self.vote = NOBODY
         self.lead = NOBODY
@@ -108,11 +103,7 @@ class Raft:
 
     def in_lease(self) -> bool:
         """Return True if vote requests should be ignored because the leader was recently active."""
-        return (
-            self.config.check_quorum
-            and self.lead != NOBODY
-            and self.election_elapsed < self.config.election_tick
-        )
+        return self.lead != NOBODY and self.election_elapsed < self.config.election_tick
 
     def send(self, message: api.Message) -> None:
         """Queue a message. Responses to votes and appends are held until our state is on disk."""
@@ -121,7 +112,7 @@ class Raft:
         kind = message.type
         if kind in _WITH_OWN_TERM:
             assert message.term or message.reject, "a campaign message says for which term"
-        elif kind not in _WITHOUT_TERM:
+        elif kind != api.MSG_READ_INDEX:
             message.term = self.term
         if kind in _AFTER_APPEND:
             self.messages_after_append.append(message)

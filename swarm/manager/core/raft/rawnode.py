@@ -7,20 +7,16 @@ from dataclasses import dataclass, replace
 
 from swarm import api
 from swarm.manager.core.raft.config import Config
-from swarm.manager.core.raft.election import start_election
-from swarm.manager.core.raft.errors import StepLocalMessage, StepPeerNotFound
-from swarm.manager.core.raft.follower import forget_leader
-from swarm.manager.core.raft.leader import peer_unreachable, snapshot_finished
+from swarm.manager.core.raft.election import Campaign, start_campaign
+from swarm.manager.core.raft.errors import StepInvalidMessage, StepPeerNotFound
+from swarm.manager.core.raft.leader import peer_unreachable, snapshot_finished, start_transfer
 from swarm.manager.core.raft.membership import apply_conf_change, finish_restore
 from swarm.manager.core.raft.progress import Progress
-from swarm.manager.core.raft.proposals import conf_change_obstacle, propose_leaving_joint
+from swarm.manager.core.raft.proposals import propose, propose_conf_change
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import Ready, Role, SoftState
 from swarm.manager.core.raft.step import step, tick
 
-_LOCAL = frozenset(
-    {api.MSG_HUP, api.MSG_BEAT, api.MSG_UNREACHABLE, api.MSG_SNAP_STATUS, api.MSG_CHECK_QUORUM}
-)
 _FROM_ANOTHER = frozenset(
     {api.MSG_APP, api.MSG_HEARTBEAT, api.MSG_SNAP, api.MSG_VOTE, api.MSG_PRE_VOTE}
 )
@@ -58,7 +54,6 @@ class RawNode:
     def __init__(self, config: Config) -> None:
         """Load the state from `config.storage`. Raise ValueError if it is inconsistent."""
         self.raft = Raft(config)
-        self._allow_unstable = not config.async_storage_writes
         self._number = 0
         self._soft_state = self.raft.soft_state()
         self._hard_state = self._current_hard_state()
@@ -71,30 +66,22 @@ class RawNode:
 
     def campaign(self) -> None:
         """Start an election now, if this node is eligible."""
-        start_election(self.raft)
+        start_campaign(self.raft, Campaign.PRE_ELECTION)
 
     def propose(self, data: bytes) -> int:
-        """Propose an entry and return its index, or 0 if it was forwarded to the leader.
+        """Propose an entry and return its index.
 
-        Raise ProposalDropped if it is rejected. The entry is committed only when it appears in
-        `Ready.committed_entries` with the same term.
+        Raise ProposalDropped if it is rejected, for example on a follower. The entry is committed
+        only when it appears in `Ready.committed_entries` with the same term.
         """
-        return self._propose_entry(api.Entry(data=data))
+        return propose(self.raft, api.Entry(data=data))
 
     def propose_conf_change(self, change: api.ConfChange) -> int:
         """Propose a configuration change and return its index, like `propose`.
 
-        A rejected change is logged as an empty entry, so check `conf_change_obstacle` first.
+        Raise ProposalDropped also if the change is invalid, or if another is in progress.
         """
-        return self._propose_entry(
-            api.Entry(type=api.ENTRY_CONF_CHANGE, data=change.SerializeToString())
-        )
-
-    def conf_change_obstacle(self, change: api.ConfChange) -> str | None:
-        """Return the reason why a configuration change would be rejected now, or None."""
-        if self.raft.role is not Role.LEADER:
-            return "this node does not lead"
-        return conf_change_obstacle(self.raft, change)
+        return propose_conf_change(self.raft, change)
 
     def apply_conf_change(self, change: api.ConfChange) -> api.ConfState:
         """Apply a committed configuration change.
@@ -107,13 +94,11 @@ class RawNode:
     def step(self, message: api.Message) -> None:
         """Handle a message from a peer.
 
-        StepLocalMessage, StepPeerNotFound and ProposalDropped mean that the message had no effect.
+        StepInvalidMessage and StepPeerNotFound mean that the message had no effect.
         After RaftCorrupt, the process must exit.
         """
-        if message.type in _LOCAL:
-            raise StepLocalMessage(f"message type {message.type} must not come from a peer")
         if message.type in _FROM_ANOTHER and not self._has_sender_and_term(message):
-            raise StepLocalMessage(f"message type {message.type} must come from a peer in a term")
+            raise StepInvalidMessage(f"message type {message.type} must come from a peer in a term")
         if message.type in _RESPONSES and message.from_ not in self.raft.tracker.progress:
             raise StepPeerNotFound(f"{message.from_} is not in the configuration")
         step(self.raft, message)
@@ -127,24 +112,12 @@ class RawNode:
         step(self.raft, api.Message(type=api.MSG_READ_INDEX, context=ctx))
 
     def transfer_leader(self, transferee: int) -> None:
-        """Transfer leadership to a voter.
+        """Transfer leadership to another voter, if this node leads.
 
-        A follower forwards the request to the leader. Proposals are dropped during the transfer,
-        which is abandoned after one election timeout. To cancel a transfer, pass the current
-        leader's id.
+        Proposals are dropped during the transfer, which is abandoned after one election timeout.
         """
-        step(
-            self.raft,
-            api.Message(type=api.MSG_TRANSFER_LEADER, from_=transferee, term=self.raft.term),
-        )
-
-    def forget_leader(self) -> None:
-        """Make a follower forget its leader, so that it can vote before the lease expires.
-
-        Use this if the leader is known to be gone, for example after a closed connection. It has no
-        effect with lease-based reads.
-        """
-        forget_leader(self.raft)
+        if self.raft.role is Role.LEADER:
+            start_transfer(self.raft, transferee)
 
     def report_unreachable(self, peer: int) -> None:
         """Report that messages to the peer were lost."""
@@ -165,7 +138,7 @@ class RawNode:
             or raft.read_states
             or raft.log.unstable.has_next_entries()
             or raft.log.unstable.next_snapshot() is not None
-            or raft.log.has_next_committed(allow_unstable=self._allow_unstable)
+            or raft.log.has_next_committed()
             or self._current_hard_state() != self._hard_state
             or raft.role is not self._soft_state.role
             or raft.lead != self._soft_state.lead
@@ -174,10 +147,8 @@ class RawNode:
     def ready(self) -> Ready:
         """Return the next batch of data to write, send and apply.
 
-        Each batch is returned only once. Without async_storage_writes, the previous batch must be
-        acknowledged first.
+        Each batch is returned only once. Earlier batches may still be in progress.
         """
-        assert not self._allow_unstable or not self._unwritten, "the last Ready is under way"
         raft, unstable = self.raft, self.raft.log.unstable
         self._number += 1
         entries = unstable.next_entries()
@@ -187,7 +158,7 @@ class RawNode:
             read_states=raft.read_states,
             entries=entries,
             snapshot=unstable.next_snapshot(),
-            committed_entries=raft.log.next_committed(allow_unstable=self._allow_unstable),
+            committed_entries=raft.log.next_committed(),
             messages=raft.messages,
         )
         raft.read_states, raft.messages = [], []
@@ -197,7 +168,7 @@ class RawNode:
         if ready.snapshot is not None:
             raft.log.accept_snapshot(ready.snapshot.index)
         if ready.committed_entries:
-            raft.log.accept_applying(ready.committed_entries, allow_unstable=self._allow_unstable)
+            raft.log.accept_applying(ready.committed_entries)
         return ready
 
     def persisted(self, ready: Ready) -> None:
@@ -217,14 +188,6 @@ class RawNode:
         settled = raft.log.applied_to(index)
         finish_restore(raft)
         raft.uncommitted_size = max(0, raft.uncommitted_size - settled)
-        propose_leaving_joint(raft)
-
-    def advance(self, ready: Ready) -> None:
-        """Report that a batch returned by `ready()` has been both written to disk and applied."""
-        self.persisted(ready)
-        index = ready.last_applied_index()
-        if index:
-            self.applied(index)
 
     def status(self) -> Status:
         """Return the node's state, its configuration and its followers' progress."""
@@ -251,11 +214,6 @@ class RawNode:
     def _has_sender_and_term(self, message: api.Message) -> bool:
         return message.from_ not in (NOBODY, self.raft.id) and message.term > 0
 
-    def _propose_entry(self, entry: api.Entry) -> int:
-        raft = self.raft
-        step(raft, api.Message(type=api.MSG_PROP, entries=[entry]))
-        return raft.log.last_index() if raft.role is Role.LEADER else 0
-
     def _current_hard_state(self) -> tuple[int, int, int]:
         return self.raft.term, self.raft.vote, self.raft.log.committed
 
@@ -276,10 +234,7 @@ class RawNode:
 
     def _fill_responses(self, ready: Ready) -> None:
         own: list[api.Message] = []
-        # With synchronous storage, all messages are sent after the disk write, so they can share
-        # one list.
-        to_others = ready.messages if self._allow_unstable else ready.messages_after_append
         for message in self.raft.messages_after_append:
-            (own if message.to == self.raft.id else to_others).append(message)
+            (own if message.to == self.raft.id else ready.messages_after_append).append(message)
         self.raft.messages_after_append = []
         self._unwritten.append((ready.number, own))

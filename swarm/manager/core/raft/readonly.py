@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.raft.quorum import JointConfig
+from swarm.manager.core.raft.quorum import MajorityConfig
 
 _ROUND_BYTES = 8
 
@@ -37,7 +37,7 @@ class ReadOnly:
             number = min(int.from_bytes(context, "big"), self._last_number())
             self._acked[node] = max(self._acked.get(node, 0), number)
 
-    def pop_confirmed(self, voters: JointConfig) -> list[tuple[api.Message, int]]:
+    def pop_confirmed(self, voters: MajorityConfig) -> list[tuple[api.Message, int]]:
         """Remove and return the requests that a quorum has confirmed, with their indexes."""
         count = min(voters.committed_index(self._acked), self._last_number()) - self._confirmed
         if count <= 0:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import ReadState
 from swarm.manager.core.raft.replication import broadcast_heartbeat
@@ -28,10 +27,6 @@ def release_held_reads(raft: Raft) -> None:
 
 
 def _confirm_reads(raft: Raft, requests: list[api.Message]) -> None:
-    if raft.config.read_only is ReadOnlyOption.LEASE_BASED:
-        for request in requests:
-            _answer_read(raft, request, raft.log.committed)
-        return
     for request in requests:
         raft.reads.add_request(request, raft.log.committed, raft.id)
     answer_confirmed_reads(raft)  # a sole voter doesn't need confirmation from other nodes

@@ -51,14 +51,8 @@ class Ready:
     """A snapshot that replaces the log and state. Sync it even if `must_sync` is False."""
     committed_entries: list[api.Entry] = field(default_factory=list[api.Entry])
     messages: list[api.Message] = field(default_factory=list[api.Message])
-    """Messages to send once the entries are on disk, or at any time with async_storage_writes."""
+    """Messages to send immediately."""
     messages_after_append: list[api.Message] = field(default_factory=list[api.Message])
-    """Messages to send once this and all earlier batches are on disk (async writes only)."""
+    """Messages to send once this and all earlier batches are on disk."""
     must_sync: bool = False
     """True if the entries, term or vote have changed and must be flushed with fsync."""
-
-    def last_applied_index(self) -> int:
-        """Return the index to pass to `RawNode.applied`, or 0 if there is nothing to apply."""
-        if self.committed_entries:
-            return self.committed_entries[-1].index
-        return self.snapshot.index if self.snapshot is not None else 0

@@ -2,37 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from swarm import api
-from swarm.manager.core.raft.errors import Compacted, SnapshotTemporarilyUnavailable, Unavailable
+from swarm.manager.core.raft.errors import Compacted, Unavailable
 from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.raft.raft import Raft
-from swarm.manager.core.raft.storage import payload_size
 
 
-def append_entries(raft: Raft, entries: Sequence[api.Entry]) -> bool:
-    """Append entries to the leader's log.
-
-    Return False if too much data is uncommitted. Empty entries are always accepted, and so is any
-    proposal if nothing else is uncommitted.
-    """
-    size = payload_size(entries)
-    limit = raft.config.max_uncommitted_size
-    if limit and size and raft.uncommitted_size and raft.uncommitted_size + size > limit:
-        return False
-    raft.uncommitted_size += size
-    last = raft.log.last_index()
-    raft.log.append(
-        [
-            api.Entry(term=raft.term, index=last + 1 + offset, type=entry.type, data=entry.data)
-            for offset, entry in enumerate(entries)
-        ]
-    )
-    # The leader sends itself an acknowledgement, which is delivered once the new entries are on its
-    # disk.
-    raft.send(api.Message(type=api.MSG_APP_RESP, to=raft.id, index=last + len(entries)))
-    return True
+def append_entry(raft: Raft, entry: api.Entry) -> None:
+    """Append an entry to the leader's log, with the current term and the next index."""
+    raft.uncommitted_size += len(entry.data)
+    index = raft.log.last_index() + 1
+    raft.log.append([api.Entry(term=raft.term, index=index, type=entry.type, data=entry.data)])
+    # The leader sends itself an acknowledgement, which is delivered once the entry is on its disk.
+    raft.send(api.Message(type=api.MSG_APP_RESP, to=raft.id, index=index))
 
 
 def broadcast_append(raft: Raft) -> None:
@@ -71,19 +53,16 @@ def send_append(raft: Raft, to: int, *, even_if_empty: bool) -> bool:
             commit=log.committed,
         )
     )
-    progress.sent_entries(len(entries), payload_size(entries))
+    progress.sent_entries(len(entries))
     progress.sent_commit = log.committed
     return True
 
 
 def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
-    """Send the newest snapshot if one is ready and the follower is active."""
+    """Send the newest snapshot if the follower is active."""
     if not progress.recent_active:
         return False
-    try:
-        snapshot = raft.log.unstable.snapshot or raft.log.storage.snapshot()
-    except SnapshotTemporarilyUnavailable:
-        return False
+    snapshot = raft.log.unstable.snapshot or raft.log.storage.snapshot()
     assert snapshot.index, "the log is compacted, but there is no snapshot of what is gone"
     progress.become_snapshot(snapshot.index)
     raft.send(api.Message(type=api.MSG_SNAP, to=to, snapshot=snapshot))

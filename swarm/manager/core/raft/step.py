@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.raft import election
 from swarm.manager.core.raft.follower import step_candidate, step_follower
-from swarm.manager.core.raft.leader import abandon_transfer, check_quorum, step_leader
+from swarm.manager.core.raft.leader import check_quorum, step_leader
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import Role
 from swarm.manager.core.raft.replication import broadcast_heartbeat
@@ -13,14 +13,13 @@ from swarm.manager.core.raft.replication import broadcast_heartbeat
 _VOTE_REQUESTS = (api.MSG_VOTE, api.MSG_PRE_VOTE)
 _VOTE_RESPONSES = (api.MSG_VOTE_RESP, api.MSG_PRE_VOTE_RESP)
 _FROM_LEADER = (api.MSG_APP, api.MSG_HEARTBEAT, api.MSG_SNAP)
-_WITHOUT_TERM = (api.MSG_PROP, api.MSG_READ_INDEX)
 
 
 def step(raft: Raft, message: api.Message) -> None:
-    """Handle one message. Raise ProposalDropped if it is a proposal that can't be accepted."""
+    """Handle a message from a peer, or one that this node has addressed to itself."""
     if message.type in _VOTE_RESPONSES and message.reject:
         election.learn_commit(raft, message)
-    if message.type not in _WITHOUT_TERM:
+    if message.type != api.MSG_READ_INDEX:  # a read request has no term
         if message.term > raft.term:
             if not _handle_higher_term(raft, message):
                 return
@@ -52,10 +51,8 @@ def _answer_lower_term(raft: Raft, message: api.Message) -> None:
     """Respond to a message from an older term if the sender needs to learn the current term."""
     if message.type == api.MSG_PRE_VOTE:
         election.reject_vote(raft, message)
-    elif message.type in (api.MSG_APP, api.MSG_HEARTBEAT) and (
-        raft.config.check_quorum or raft.config.pre_vote
-    ):
-        # Tell the outdated leader about our higher term. With leases or pre-votes enabled, it
+    elif message.type in (api.MSG_APP, api.MSG_HEARTBEAT):
+        # Tell the outdated leader about our higher term. Because of leases and pre-votes, it
         # wouldn't learn the term from our vote requests, and we would ignore each other forever.
         raft.send(api.Message(type=api.MSG_APP_RESP, to=message.from_))
 
@@ -67,17 +64,15 @@ def tick(raft: Raft) -> None:
         _tick_leader(raft)
     elif raft.election_elapsed >= raft.randomized_election_timeout and raft.promotable():
         raft.election_elapsed = 0
-        election.start_election(raft)
+        election.start_campaign(raft, election.Campaign.PRE_ELECTION)
 
 
 def _tick_leader(raft: Raft) -> None:
     raft.heartbeat_elapsed += 1
     if raft.election_elapsed >= raft.config.election_tick:
         raft.election_elapsed = 0
-        if raft.config.check_quorum:
-            check_quorum(raft)
-        if raft.role is Role.LEADER:
-            abandon_transfer(raft)  # any leadership transfer has now timed out
+        check_quorum(raft)
+        raft.lead_transferee = NOBODY  # any leadership transfer has now timed out
     if raft.role is Role.LEADER and raft.heartbeat_elapsed >= raft.config.heartbeat_tick:
         raft.heartbeat_elapsed = 0
         broadcast_heartbeat(raft)

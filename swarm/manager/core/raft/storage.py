@@ -48,7 +48,7 @@ class Storage(Protocol):
         ...
 
     def snapshot(self) -> api.Snapshot:
-        """Return the newest snapshot, or raise SnapshotTemporarilyUnavailable."""
+        """Return the newest snapshot."""
         ...
 
 

@@ -6,40 +6,22 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.raft.progress import Inflights, Progress
-from swarm.manager.core.raft.quorum import JointConfig, VoteResult
+from swarm.manager.core.raft.quorum import MajorityConfig, VoteResult
 
 
 @dataclass(frozen=True, slots=True)
 class TrackerConfig:
-    """The voters and learners of a Raft group.
+    """The voters and learners of a Raft group."""
 
-    `learners_next` are outgoing voters that become learners when the joint configuration ends. If
-    `auto_leave` is set, the leader ends the joint configuration automatically.
-    """
-
-    voters: JointConfig = field(default_factory=JointConfig)
+    voters: MajorityConfig = field(default_factory=MajorityConfig)
     learners: frozenset[int] = frozenset()
-    learners_next: frozenset[int] = frozenset()
-    auto_leave: bool = False
 
     def conf_state(self) -> api.ConfState:
-        return api.ConfState(
-            voters=sorted(self.voters.incoming),
-            learners=sorted(self.learners),
-            voters_outgoing=sorted(self.voters.outgoing),
-            learners_next=sorted(self.learners_next),
-            auto_leave=self.auto_leave,
-        )
+        return api.ConfState(voters=sorted(self.voters), learners=sorted(self.learners))
 
     def __str__(self) -> str:
-        words = [f"voters={self.voters}"]
-        if self.learners:
-            words.append(f"learners={_ids(self.learners)}")
-        if self.learners_next:
-            words.append(f"learners_next={_ids(self.learners_next)}")
-        if self.auto_leave:
-            words.append("autoleave")
-        return " ".join(words)
+        voters = f"voters={_ids(self.voters)}"
+        return f"{voters} learners={_ids(self.learners)}" if self.learners else voters
 
 
 def _ids(ids: frozenset[int]) -> str:
@@ -54,10 +36,9 @@ class ProgressTracker:
     progress: dict[int, Progress] = field(default_factory=dict[int, Progress])
     votes: dict[int, bool] = field(default_factory=dict[int, bool])
     max_inflight: int = 256
-    max_inflight_bytes: int = 0
 
     def new_inflights(self) -> Inflights:
-        return Inflights(self.max_inflight, self.max_inflight_bytes)
+        return Inflights(self.max_inflight)
 
     def committed(self) -> int:
         """Return the highest index that a quorum has acknowledged."""

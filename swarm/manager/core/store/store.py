@@ -331,8 +331,8 @@ class Store(Tables):
             named = _without_meta(context.member)
             named.id = str(named.raft_id)
             members[named.id] = named
-        learners = {*conf_state.learners, *conf_state.learners_next}
-        everybody = {*conf_state.voters, *conf_state.voters_outgoing, *learners}
+        learners = set(conf_state.learners)
+        everybody = {*conf_state.voters, *learners}
         for member in members.values():
             member.removed = member.raft_id not in everybody
             member.learner = member.raft_id in learners

@@ -55,10 +55,9 @@ def test_invalid_peer_messages_are_ignored():
     consensus = follower()
     consensus.step_messages(
         [
-            api.Message(type=api.MSG_HUP, from_=2, to=1),
+            api.Message(type=api.MSG_UNSPECIFIED, from_=2, to=1),
             api.Message(type=api.MSG_VOTE, from_=2, to=1),
             api.Message(type=api.MSG_APP_RESP, from_=9, to=1, term=1),
-            api.Message(type=api.MSG_PROP, from_=2, to=1),
         ]
     )
     assert consensus.node.status().role is Role.FOLLOWER
@@ -167,7 +166,7 @@ def test_multiple_voters_wait_for_an_election(voters: Sequence[int]) -> None:
 
 def test_voter_added_in_the_log_prevents_instant_election() -> None:
     """The snapshot lists a single voter, but a later log entry adds a second one."""
-    change = api.ConfChange(changes=[api.ConfChangeSingle(node_id=2)])
+    change = api.ConfChange(single=api.ConfChangeSingle(node_id=2))
     entry = api.Entry(index=2, term=1, type=api.ENTRY_CONF_CHANGE, data=change.SerializeToString())
     not_alone = driven(entries=[entry], committed=2)
     not_alone.consensus.tick(0.0, 0.1)
@@ -218,7 +217,7 @@ def with_learner(alone: Driven) -> None:
     """Add a learner with an empty log."""
     member = api.Member(id="2", raft_id=2, node_id="n", learner=True)
     change = api.ConfChange(
-        changes=[api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=2)],
+        single=api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=2),
         context=api.MemberChange(member=member, proposed_at_ns=1).SerializeToString(),
     )
     assert alone.consensus.propose_conf_change(change) is None

@@ -63,7 +63,7 @@ def normal(index: int, *rows: StoreObject, expected: int = 0, term: int = 2) -> 
 
 def conf(index: int, kind: int, member: api.Member) -> api.Entry:
     change = api.ConfChange(
-        changes=[api.ConfChangeSingle(type=kind, node_id=member.raft_id)],  # type: ignore[arg-type]
+        single=api.ConfChangeSingle(type=kind, node_id=member.raft_id),  # type: ignore[arg-type]
         context=api.MemberChange(member=member, proposed_at_ns=index).SerializeToString(),
     )
     return api.Entry(

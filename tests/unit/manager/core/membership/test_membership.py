@@ -79,7 +79,7 @@ class Group:
             member = api.Member()
             context = api.MemberChange.FromString(decision.raft.conf_change.context)
             member.CopyFrom(context.member)
-            (change,) = decision.raft.conf_change.changes
+            change = decision.raft.conf_change.single
             assert change.node_id == member.raft_id
             assert member.removed == (change.type == api.CONF_CHANGE_REMOVE_NODE)
             self.all_members[member.raft_id] = member
@@ -96,7 +96,7 @@ def group():
 
 
 def kind(decision):
-    return decision.raft.conf_change.changes[0].type
+    return decision.raft.conf_change.single.type
 
 
 def test_nothing_to_do(group):
@@ -228,13 +228,6 @@ def test_pending_change_blocks_others_until_its_timeout(group):
     assert (decision.raft, decision.again_at) == (None, 10.0)
     group.now = 10.0
     assert group.decide().raft is not None
-
-
-def test_no_change_is_made_in_a_joint_configuration(group):
-    group.want("m2", WORKER)
-    status = group.status()
-    status.conf_state.voters_outgoing.extend([1, 2, 3])
-    assert group.membership.decide(group, status, 0.0, 0).raft is None
 
 
 def test_postponed_removal_of_a_removed_node_is_retried(group):

@@ -96,7 +96,7 @@ def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
         member = api.Member(id=str(number), raft_id=number, node_id=name, address=f"{name}:2378")
         context = api.MemberChange(member=member).SerializeToString()
         cluster.index += 1
-        change = api.ConfChange(changes=[api.ConfChangeSingle(node_id=number)], context=context)
+        change = api.ConfChange(single=api.ConfChangeSingle(node_id=number), context=context)
         state = api.ConfState(voters=range(1, number + 1))
         applied = cluster.store.apply_member_change(cluster.index, change, state)
         cluster.commit(cluster.handle(applied.changes))
@@ -111,7 +111,7 @@ def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
     cluster.reconciler.handle = spy
     cluster.change_node("b", lambda node: setattr(node.spec, "role", api.NODE_ROLE_WORKER))
     (proposed,) = [decision for decision in decided if decision is not None]
-    assert proposed.conf_change.changes[0].type == api.CONF_CHANGE_REMOVE_NODE
+    assert proposed.conf_change.single.type == api.CONF_CHANGE_REMOVE_NODE
     assert cluster.store.node("b").role == api.NODE_ROLE_MANAGER, "the role goes last"
     cluster.index += 1
     applied = cluster.store.apply_member_change(

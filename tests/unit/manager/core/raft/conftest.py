@@ -9,6 +9,7 @@ import pytest
 
 from swarm.api import ENTRY_CONF_CHANGE, ConfChange, ConfState, Entry, Message, Snapshot
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
+from tests.support.raft_driver import advance, end_lease
 
 
 class AppendingStorage(MemoryStorage):
@@ -60,7 +61,7 @@ class Member:
         ready = self.node.ready()
         self.save(ready)
         self.apply(ready)
-        self.node.advance(ready)
+        advance(self.node, ready)
         return [*ready.messages, *ready.messages_after_append]
 
     def data(self) -> list[bytes]:
@@ -144,7 +145,12 @@ class Group:
         for _ in range(count):
             self.members[id_].node.tick()
 
+    def end_leases(self) -> None:
+        for member in self.members.values():
+            end_lease(member.node)
+
     def elect(self, id_: int) -> Member:
+        self.end_leases()
         self.members[id_].node.campaign()
         self.settle()
         assert self.members[id_].raft.role is Role.LEADER

@@ -1,6 +1,6 @@
 """Runs scenarios in the style of etcd/raft's tests.
 
-Each Ready is saved, sent, applied and advanced before the next. The tests check only observable
+Each Ready is saved, sent and applied before the next. The tests check only observable
 state, such as leaders, terms, indexes and logs.
 """
 
@@ -9,32 +9,17 @@ from __future__ import annotations
 import pytest
 
 from swarm.api import (
-    CONF_CHANGE_ADD_LEARNER_NODE,
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
-    CONF_CHANGE_TRANSITION_AUTO,
-    CONF_CHANGE_TRANSITION_JOINT_EXPLICIT,
-    CONF_CHANGE_TRANSITION_JOINT_IMPLICIT,
     ENTRY_CONF_CHANGE,
     ConfChange,
-    ConfChangeSingle,
     ConfState,
     Message,
     Snapshot,
 )
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
-from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.errors import ProposalDropped, StepPeerNotFound
 from swarm.manager.core.raft.progress import ProgressState
+from tests.support.raft_driver import advance, end_lease, parse_change
 
-AUTO = CONF_CHANGE_TRANSITION_AUTO
-IMPLICIT = CONF_CHANGE_TRANSITION_JOINT_IMPLICIT
-EXPLICIT = CONF_CHANGE_TRANSITION_JOINT_EXPLICIT
-KINDS = {
-    "v": CONF_CHANGE_ADD_NODE,
-    "l": CONF_CHANGE_ADD_LEARNER_NODE,
-    "r": CONF_CHANGE_REMOVE_NODE,
-}
 ELECTION_TICK = 3
 
 
@@ -86,8 +71,8 @@ class Node:
                 state = self.raw.apply_conf_change(ConfChange.FromString(entry.data))
                 self.configs.append(words(state))
             self.storage.newest = Snapshot(index=entry.index, term=entry.term, conf_state=state)
-        self.raw.advance(ready)
-        return ready.messages
+        advance(self.raw, ready)
+        return [*ready.messages, *ready.messages_after_append]
 
     @property
     def hard_state(self) -> tuple[int, int, int]:
@@ -109,15 +94,9 @@ class Node:
 
 
 def words(state: ConfState) -> str:
-    """Format a configuration's voters, outgoing voters and learners as a short string."""
+    """Format a configuration's voters and learners as a short string."""
     text = "".join(map(str, state.voters))
-    if state.voters_outgoing:
-        text += "&" + "".join(map(str, state.voters_outgoing))
-    if state.learners:
-        text += " l" + "".join(map(str, state.learners))
-    if state.learners_next:
-        text += " n" + "".join(map(str, state.learners_next))
-    return text + (" auto" if state.auto_leave else "")
+    return text + " l" + "".join(map(str, state.learners)) if state.learners else text
 
 
 class Network:
@@ -170,9 +149,21 @@ class Network:
         for item in data:
             self[id_].propose(item.encode())
 
-    def change(self, id_: int, text: str, transition: int = AUTO) -> None:
-        changes = [ConfChangeSingle(type=KINDS[w[0]], node_id=int(w[1:])) for w in text.split()]
-        self[id_].propose_conf_change(ConfChange(transition=transition, changes=changes))
+    def change(self, id_: int, word: str) -> None:
+        self[id_].propose_conf_change(parse_change(word))
+
+    def end_leases(self, *ids: int) -> None:
+        for id_ in ids:
+            end_lease(self[id_])
+
+    def win_election(self, id_: int, *voters: int) -> None:
+        """Let only `voters` answer a campaign. The winner's first appends stay undelivered."""
+        self.end_leases(*voters)
+        self[id_].campaign()
+        self.settle(id_)
+        for _ in ("pre-vote", "vote"):
+            self.settle(*voters)
+            self.settle(id_)
 
     def roles(self) -> list[tuple[Role, int, int]]:
         statuses = [node.raw.status() for node in self.nodes.values()]
@@ -200,71 +191,42 @@ def test_single_node_commits_without_peers():
     assert net.nodes[1].hard_state == (1, 1, 4)
 
 
-@pytest.mark.parametrize(
-    ("text", "transition", "seen", "log"),
-    [
-        ("v2", AUTO, ["12"], ["1/3 ", "1/4 change"]),
-        ("v2", IMPLICIT, ["12&1 auto", "12"], ["1/3 ", "1/4 change", "1/5 change"]),
-        ("v2", EXPLICIT, ["12&1"], ["1/3 ", "1/4 change"]),
-        ("v2 v3", AUTO, ["123&1 auto", "123"], ["1/3 ", "1/4 change", "1/5 change"]),
-        ("l2 l3", AUTO, ["1&1 l23 auto", "1 l23"], ["1/3 ", "1/4 change", "1/5 change"]),
-        ("v2 l3", EXPLICIT, ["12&1 l3"], ["1/3 ", "1/4 change"]),
-    ],
-)
-def test_a_change_proposed_as_soon_as_there_is_a_leader(text, transition, seen, log):
+@pytest.mark.parametrize(("word", "config"), [("v2", "12"), ("l2", "1 l2")])
+def test_a_change_proposed_as_soon_as_there_is_a_leader(word, config):
     net = Network(1, voters=[1])
     net[1].campaign()
-    net.ready(1)
+    net.ready(1, 1)
     assert net[1].status().role is Role.LEADER
-    net.change(1, text, transition)
-    net.add(len(text.split()))
+    net.change(1, word)
+    net.add(1)
     net.settle()
-    assert net.nodes[1].configs == seen
-    assert net.nodes[1].log == log
+    assert net.nodes[1].configs == [config]
+    assert net.nodes[1].log == ["1/3 ", "1/4 change"]
     for node in net.nodes.values():
-        assert node.config == seen[-1]
-        assert node.raw.status().commit == len(log) + 2
+        assert node.config == config
+        assert node.raw.status().commit == 4
     for peer in net[1].status().progress.values():
-        assert (peer.match, peer.next) == (len(log) + 2, len(log) + 3)
+        assert (peer.match, peer.next) == (4, 5)
         assert peer.state is ProgressState.REPLICATE
 
 
-def test_joint_state_rejects_changes_and_is_left_once():
-    net = Network(1, voters=[1])
+def test_removed_node_is_not_answered():
+    net = Network(2, voters=[1, 2])
     net.elect(1)
-    net.change(1, "v2", EXPLICIT)
-    net.add(1)
-    net.settle()
-    net.change(1, "v3 v4 v5")  # this change is rejected and logged as an empty entry
-    net.change(1, "")
-    net.change(1, "")  # rejected because the previous change isn't applied yet
-    net.settle()
-    net.change(1, "")  # rejected because the configuration is no longer joint
-    net.settle()
-    assert net.nodes[1].log == ["1/3 ", "1/4 change", "1/5 ", "1/6 change", "1/7 ", "1/8 "]
-    for node in net.nodes.values():
-        assert node.config == "12"
-        assert node.raw.status().commit == 8
-
-
-def test_removed_nodes_are_not_answered():
-    net = Network(3, voters=[1, 2, 3])
-    net.elect(1)
-    net.change(1, "r2 r3")
+    net.change(1, "r2")
     net.settle(1)
-    net.settle(2, 3)
+    net.settle(2)
     net.propose(1, "a", "b")
     net.settle()
     assert net.not_found > 0
     for node in net.nodes.values():
         assert node.config == "1"
-        assert node.log == ["1/3 ", "1/4 change", "1/5 a", "1/6 b", "1/7 change"]
-        assert node.hard_state == (1, 1, 7)
+        assert node.log == ["1/3 ", "1/4 change", "1/5 a", "1/6 b"]
+    assert net.nodes[1].hard_state == (1, 1, 6)
 
 
-@pytest.mark.parametrize("steps_down", [False, True])
-def test_a_leader_that_removes_itself(steps_down):
-    net = Network(3, voters=[1, 2, 3], step_down_on_removal=steps_down)
+def test_a_leader_that_removes_itself():
+    net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net.change(1, "r1")
     net.propose(1, "before")
@@ -275,16 +237,16 @@ def test_a_leader_that_removes_itself(steps_down):
     assert net.nodes[1].config == "23"
     assert net.nodes[1].hard_state == (1, 1, 5)
     net.settle(2)
-    net.settle(1)  # one of the two remaining voters isn't a majority
+    net.settle(1)  # a former leader commits nothing
     assert net.nodes[1].hard_state == (1, 1, 5)
     net.settle()
-    assert net[1].status().commit == (5 if steps_down else 6)
-    expected = (Role.FOLLOWER, 1, 0) if steps_down else (Role.LEADER, 1, 1)
-    assert net.roles()[0] == expected
+    assert net[1].status().commit == 5
+    assert net.roles()[0] == (Role.FOLLOWER, 1, 0)
     with pytest.raises(ProposalDropped):
         net.propose(1, "too late")
     net[1].campaign()
-    assert net.roles()[0] == expected
+    assert net.roles()[0] == (Role.FOLLOWER, 1, 0)
+    net.end_leases(3)
     net.elect(2)
     assert net.nodes[3].log == ["1/3 ", "1/4 change", "1/5 before", "1/6 after", "2/7 "]
 
@@ -293,44 +255,19 @@ def test_leaving_leader_transfers_to_joining_node():
     net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net.add(1)
-    net.change(1, "r1 v4", EXPLICIT)
+    net.change(1, "v4")
     net.settle()
-    assert [node.config for node in net.nodes.values()] == ["234&123"] * 4
+    assert [node.config for node in net.nodes.values()] == ["1234"] * 4
     net[1].transfer_leader(4)
     assert net.led_by(1, term=1)
     net.settle()
     assert net.led_by(4, term=2)
-    net.change(4, "")
+    net.change(4, "r1")
     net.settle()
     assert [node.config for node in net.nodes.values()] == ["234"] * 4
     assert [node.hard_state for node in net.nodes.values()] == [(2, 4, 6)] * 4
     net[1].campaign()
     assert net.led_by(4, term=2)
-
-
-def test_a_change_may_be_proposed_through_a_follower():
-    net = Network(3, voters=[1, 2, 3])
-    net.elect(1)
-    net.change(3, "l2")
-    net.settle()
-    assert [node.config for node in net.nodes.values()] == ["13 l2"] * 3
-
-
-def test_second_change_is_accepted_without_validation():
-    """Without validation, a second change is accepted before the first is applied."""
-    net = Network(
-        1, voters=[1], max_committed_size_per_ready=1, disable_conf_change_validation=True
-    )
-    net.elect(1)
-    net.propose(1, "x")
-    net.change(1, "l2 l3", EXPLICIT)
-    net.ready(1)
-    net.ready(1)
-    assert (net[1].status().commit, net[1].status().applied) == (5, 4)
-    net.change(1, "")
-    net.settle()
-    assert net.nodes[1].configs == ["1&1 l23", "1 l23"]
-    assert net.nodes[1].hard_state == (1, 1, 6)
 
 
 def test_learner_votes_before_it_knows_of_its_promotion():
@@ -339,6 +276,7 @@ def test_learner_votes_before_it_knows_of_its_promotion():
     net.change(1, "v3")
     net.settle(1, 2)
     net.deliver(drop=(3,))
+    net.end_leases(3)
     net[2].campaign()
     net.settle(2, 3)
     assert net[2].status().role is Role.LEADER
@@ -438,31 +376,33 @@ def test_late_ack_resends_lost_commit():
 
 
 def test_a_leader_without_answers_steps_down_and_another_wins():
-    net = Network(3, voters=[1, 2, 3], check_quorum=True)
+    net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net.elect(2)  # nodes 1 and 3 ignore the request because of the lease
-    assert net.roles()[1] == (Role.CANDIDATE, 2, 0)
+    assert net.roles()[1] == (Role.PRE_CANDIDATE, 1, 0)
     for _ in range(2 * ELECTION_TICK):
         net[1].tick()
     assert net.roles()[0] == (Role.FOLLOWER, 1, 0)
-    net.settle()  # node 2 answers the late heartbeats with its higher term
+    net.settle()
     net.elect(2)  # node 3's lease still runs, node 1 votes
-    assert net.led_by(2, term=3)
-    assert [node.hard_state for node in net.nodes.values()] == [(3, 2, 4), (3, 2, 4), (3, 0, 4)]
+    assert net.led_by(2, term=2)
+    assert [node.hard_state for node in net.nodes.values()] == [(2, 2, 4), (2, 2, 4), (2, 0, 4)]
 
 
 def test_stale_node_loses_pre_vote_without_side_effects():
-    net = Network(3, voters=[1, 2, 3], pre_vote=True)
+    net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net.propose(1, "a")
     net.ready(1)
     net.deliver(2)
     net.ready(2)
+    net.end_leases(2)
     net[3].campaign()
     net.ready(3)
     net.deliver(1, 2)
     net.settle()
     assert net.led_by(1, term=1)
+    net.end_leases(3)
     net.elect(2)
     assert net.led_by(2, term=2)
 
@@ -471,65 +411,15 @@ def test_node_with_shorter_log_loses_every_election():
     net = Network(2, voters=[1, 2])
     net.elect(1)
     net.propose(1, "a")
-    for term in (2, 3):
-        net[2].campaign()
-        net.ready(2)
-        net.deliver(1)
-        net.settle()
-        assert net.roles() == [(Role.FOLLOWER, term, 0)] * 2
+    for _ in range(2 * ELECTION_TICK):  # node 1 gets no answer and steps down
+        net[1].tick()
+    net.settle(1)
+    net.deliver(drop=(2,))
+    for _ in range(2):
+        net.elect(2)
+        assert net.roles() == [(Role.FOLLOWER, 1, 0)] * 2
     assert net.nodes[1].log == ["1/3 ", "1/4 a"]
     assert net.nodes[2].log == ["1/3 "]
-
-
-class TestForgettingTheLeader:
-    def test_only_follower_forgets_leader_until_next_message(self):
-        net = Network(3, voters=[1, 2], learners=[3])
-        net.elect(1)
-        for id_ in (1, 2, 2, 3):
-            net[id_].forget_leader()
-        assert [lead for _, _, lead in net.roles()] == [1, 0, 0]
-        with pytest.raises(ProposalDropped):
-            net.propose(2, "to whom?")
-        net[1].tick()
-        net.settle()
-        assert net.led_by(1, term=1)
-
-    def test_candidate_is_not_affected(self):
-        net = Network(3, voters=[1, 2, 3])
-        net[3].campaign()
-        net[3].forget_leader()
-        assert net.roles()[2] == (Role.CANDIDATE, 1, 0)
-
-    def test_follower_that_forgot_grants_vote_despite_lease(self):
-        net = Network(3, voters=[1, 2, 3], pre_vote=True, check_quorum=True)
-        net.elect(1)
-        net.elect(3)
-        assert net.roles()[2] == (Role.PRE_CANDIDATE, 1, 0)
-        net[2].forget_leader()
-        net.elect(3)
-        assert net.led_by(3, term=2)
-
-    def test_election_timer_keeps_running(self):
-        net = Network(2, voters=[1, 2])
-        net.elect(1)
-        for _ in range(ELECTION_TICK - 1):
-            net[2].tick()
-        net[2].forget_leader()
-        assert net.roles()[1] == (Role.FOLLOWER, 1, 0)
-        net[2].tick()
-        assert net.roles()[1] == (Role.CANDIDATE, 2, 0)
-
-    def test_vote_of_the_current_term_is_kept(self):
-        net = Network(3, voters=[1, 2, 3])
-        net.elect(1)
-        net[2].forget_leader()
-        assert net.nodes[2].hard_state[:2] == (1, 1)
-
-    def test_leader_is_not_forgotten_with_lease_based_reads(self):
-        net = Network(3, voters=[1, 2, 3], check_quorum=True, read_only=ReadOnlyOption.LEASE_BASED)
-        net.elect(1)
-        net[2].forget_leader()
-        assert net.led_by(1, term=1)
 
 
 def test_new_leader_repairs_every_kind_of_log():
@@ -539,18 +429,12 @@ def test_new_leader_repairs_every_kind_of_log():
     net.propose(1, "a")
     net.settle()
     # In term 2, node 5 leads and appends entries that reach no other node.
-    net[5].campaign()
-    net.settle(5)
-    net.settle(2, 3)
-    net.settle(5)
+    net.win_election(5, 2, 3)
     net.propose(5, "lost", "lost", "lost")
     net.settle(5)
     net.deliver(drop=(1, 2, 3, 4, 5))
     # In term 3, node 2 leads and its entries reach only node 1.
-    net[2].campaign()
-    net.settle(2)
-    net.settle(1, 3)
-    net.settle(2)
+    net.win_election(2, 3, 4)
     net.deliver(drop=(3, 4, 5))
     net.propose(2, "b", "c")
     net.settle(1, 2)

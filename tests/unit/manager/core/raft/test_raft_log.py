@@ -283,16 +283,15 @@ class TestRaftLog:
     def test_entries_are_applied_once_and_in_order(self):
         log = self.log(1, 1, then=(1, 1))
         log.commit_to(4)
-        found = log.next_committed(allow_unstable=False)
+        found = log.next_committed()
         assert [entry.index for entry in found] == [1, 2]
-        log.accept_applying(found, allow_unstable=False)
-        assert not log.has_next_committed(allow_unstable=False)
-        assert log.has_next_committed(allow_unstable=True)
+        log.accept_applying(found)
+        assert not log.has_next_committed()
         log.applied_to(2)
         log.unstable.hand_out(1)
         log.unstable.mark_durable(1)
         log.storage.append(entries(1, 1, start=3))
-        assert [e.index for e in log.next_committed(allow_unstable=False)] == [3, 4]
+        assert [e.index for e in log.next_committed()] == [3, 4]
 
     def test_unapplied_entries_are_limited_by_size(self):
         storage = MemoryStorage()
@@ -300,26 +299,26 @@ class TestRaftLog:
         size = entry_size(storage.entries(1, 2, NO_LIMIT)[0])
         log = RaftLog(storage, max_applying_size=2 * size)
         log.commit_to(4)
-        found = log.next_committed(allow_unstable=True)
+        found = log.next_committed()
         assert len(found) == 2
-        log.accept_applying(found, allow_unstable=True)
-        assert log.next_committed(allow_unstable=True) == []
+        log.accept_applying(found)
+        assert log.next_committed() == []
         assert log.applied_to(1) == 0
-        assert not log.has_next_committed(allow_unstable=True)
+        assert not log.has_next_committed()
         assert log.applied_to(2) == 200
-        assert len(log.next_committed(allow_unstable=True)) == 2
+        assert len(log.next_committed()) == 2
 
     def test_entries_above_the_limit_wait_for_apply(self):
         storage = MemoryStorage()
         storage.append(entries(1, 1, size=100))
         log = RaftLog(storage, max_applying_size=150)
         log.commit_to(2)
-        found = log.next_committed(allow_unstable=True)
-        log.accept_applying(found, allow_unstable=True)
+        found = log.next_committed()
+        log.accept_applying(found)
         assert [entry.index for entry in found] == [1]
-        assert not log.has_next_committed(allow_unstable=True)
+        assert not log.has_next_committed()
         log.applied_to(1)
-        assert log.has_next_committed(allow_unstable=True)
+        assert log.has_next_committed()
 
     def test_applying_an_entry_never_handed_out_is_corruption(self):
         log = self.log(1, 1)
@@ -332,15 +331,15 @@ class TestRaftLog:
         log.restore(Snapshot(index=7, term=3))
         log.append(entries(3, start=8))
         log.commit_to(8)
-        assert not log.has_next_committed(allow_unstable=True)
+        assert not log.has_next_committed()
         log.accept_snapshot(7)
         log.unstable.hand_out(1)
         log.unstable.mark_durable(1)
         log.storage.apply_snapshot(Snapshot(index=7, term=3))
         log.storage.append(entries(3, start=8))
-        assert not log.has_next_committed(allow_unstable=True)
+        assert not log.has_next_committed()
         log.applied_to(7)
-        assert [e.index for e in log.next_committed(allow_unstable=False)] == [8]
+        assert [e.index for e in log.next_committed()] == [8]
 
 
 @pytest.mark.parametrize("kind", [ENTRY_NORMAL, ENTRY_CONF_CHANGE])

@@ -5,10 +5,7 @@ import random
 import pytest
 
 from swarm.api import (
-    CONF_CHANGE_REMOVE_NODE,
     ENTRY_CONF_CHANGE,
-    ConfChange,
-    ConfChangeSingle,
     ConfState,
     Entry,
     HardState,
@@ -16,10 +13,12 @@ from swarm.api import (
     MessageType,
 )
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
-from swarm.manager.core.raft.errors import StepLocalMessage
+from swarm.manager.core.raft.errors import StepInvalidMessage
+from tests.support.raft_driver import advance, end_lease, parse_change
 
 APP, APP_RESP = MessageType.MSG_APP, MessageType.MSG_APP_RESP
 VOTE, VOTE_RESP = MessageType.MSG_VOTE, MessageType.MSG_VOTE_RESP
+PRE_VOTE_RESP = MessageType.MSG_PRE_VOTE_RESP
 HEARTBEAT = MessageType.MSG_HEARTBEAT
 
 
@@ -43,13 +42,28 @@ def drain(node: RawNode) -> list[Message]:
         ready = node.ready()
         node.raft.config.storage.append(ready.entries)  # type: ignore[attr-defined]
         sent += [*ready.messages, *ready.messages_after_append]
-        node.advance(ready)
+        advance(node, ready)
     return sent
+
+
+def win_pre_vote(node: RawNode) -> None:
+    """Grant a pre-candidate the pre-votes of all voters, so that it becomes a candidate."""
+    term = node.raft.term + 1
+    drain(node)
+    for voter in node.raft.tracker.peer_ids(1):
+        if node.raft.role is Role.PRE_CANDIDATE:
+            node.step(Message(type=PRE_VOTE_RESP, from_=voter, to=1, term=term))
+
+
+def start_election(node: RawNode) -> None:
+    """Make the node a candidate in the next term."""
+    node.campaign()
+    win_pre_vote(node)
 
 
 def lead(node: RawNode) -> list[Message]:
     """Make the node win an election and return the messages that it sends as leader."""
-    node.campaign()
+    start_election(node)
     drain(node)
     term = node.raft.term
     for voter in (2, 3):
@@ -70,9 +84,8 @@ class TestTerms:
     def test_every_role_follows_a_leader_of_a_higher_term(self, role):
         node = node_with()
         if role in (Role.CANDIDATE, Role.LEADER):
-            node.campaign()
+            start_election(node)
         elif role is Role.PRE_CANDIDATE:
-            node.raft.config.pre_vote = True
             node.campaign()
         if role is Role.LEADER:
             lead(node)
@@ -90,7 +103,7 @@ class TestTerms:
 
     def test_peer_message_without_a_term_is_rejected(self):
         node = node_with(2, hard_state=HardState(term=5))
-        with pytest.raises(StepLocalMessage):
+        with pytest.raises(StepInvalidMessage):
             node.step(Message(type=APP, from_=2, to=1, index=1, log_term=2, commit=1))
         assert (node.raft.lead, node.raft.log.committed) == (0, 0)
 
@@ -113,13 +126,14 @@ class TestElections:
     def test_timeout_starts_election_with_new_term_and_own_vote(self, candidate):
         node = node_with(hard_state=HardState(term=1))
         if candidate:
-            node.campaign()
+            start_election(node)
             drain(node)
         before = node.raft.term
         for _ in range(2 * node.raft.config.election_tick):
             node.tick()
-            if node.raft.term > before:
+            if node.raft.role is Role.PRE_CANDIDATE:
                 break
+        win_pre_vote(node)
         assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, before + 1)
         assert node.raft.vote == 1
         requests = drain(node)
@@ -145,7 +159,7 @@ class TestElections:
     )
     def test_a_majority_decides(self, voters, answers, role):
         node = node_with(voters=range(1, voters + 1))
-        node.campaign()
+        start_election(node)
         drain(node)
         for voter, granted in answers.items():
             node.step(Message(type=VOTE_RESP, from_=voter, to=1, term=1, reject=not granted))
@@ -153,7 +167,7 @@ class TestElections:
 
     def test_duplicate_vote_counts_once(self):
         node = node_with(voters=range(1, 6))
-        node.campaign()
+        start_election(node)
         drain(node)
         for _ in range(3):
             node.step(Message(type=VOTE_RESP, from_=2, to=1, term=1))
@@ -161,23 +175,23 @@ class TestElections:
 
     def test_a_vote_of_a_former_term_does_not_count(self):
         node = node_with()
-        node.campaign()
+        start_election(node)
         drain(node)
-        node.campaign()
+        start_election(node)
         drain(node)
         node.step(Message(type=VOTE_RESP, from_=2, to=1, term=1))
         assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 2)
 
     def test_a_late_pre_vote_is_not_a_vote(self):
-        node = node_with(pre_vote=True, voters=range(1, 6))
+        node = node_with(voters=range(1, 6))
         node.campaign()
         drain(node)
         for voter in (2, 3):
-            node.step(Message(type=MessageType.MSG_PRE_VOTE_RESP, from_=voter, to=1, term=1))
+            node.step(Message(type=PRE_VOTE_RESP, from_=voter, to=1, term=1))
         assert node.raft.role is Role.CANDIDATE
         drain(node)
         for voter in (4, 5):
-            node.step(Message(type=MessageType.MSG_PRE_VOTE_RESP, from_=voter, to=1, term=1))
+            node.step(Message(type=PRE_VOTE_RESP, from_=voter, to=1, term=1))
         assert node.raft.role is Role.CANDIDATE
 
     @pytest.mark.parametrize(
@@ -206,18 +220,17 @@ class TestElections:
             node.tick()
             assert node.raft.role is Role.FOLLOWER
         node.tick()
-        assert node.raft.role is Role.CANDIDATE
+        assert node.raft.role is Role.PRE_CANDIDATE
 
     def test_follower_with_leader_grants_no_vote_in_that_term(self):
         node = node_with(1)
         node.step(Message(type=HEARTBEAT, from_=2, to=1, term=2))
+        end_lease(node)
         node.step(Message(type=VOTE, from_=3, to=1, term=2, index=5, log_term=1))
         assert [m.reject for m in drain(node) if m.type == VOTE_RESP] == [True]
 
     def test_candidate_steps_down_on_learning_of_conf_change(self):
-        change = ConfChange(
-            changes=[ConfChangeSingle(type=CONF_CHANGE_REMOVE_NODE, node_id=2)],
-        )
+        change = parse_change("r2")
         node = node_with(1)
         node.step(
             Message(
@@ -228,30 +241,29 @@ class TestElections:
             )
         )  # fmt: skip
         drain(node)
-        node.campaign()
+        start_election(node)
         committed = b"".join(number.to_bytes(8, "big") for number in (2, 1))
         node.step(Message(type=VOTE_RESP, from_=3, to=1, term=2, reject=True, context=committed))
         assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.FOLLOWER, 2, 1)
         assert node.raft.log.committed == 2
 
     @pytest.mark.parametrize("kind", [APP, HEARTBEAT])
-    @pytest.mark.parametrize("option", ["pre_vote", "check_quorum"])
-    def test_stale_leader_is_told_the_new_term(self, kind, option):
-        """With leases or pre-votes, a vote request can't tell the leader about the new term."""
-        node = node_with(3, **{option: True})
+    def test_stale_leader_is_told_the_new_term(self, kind):
+        """Because of leases, a vote request can't tell the leader about the new term."""
+        node = node_with(3)
         node.step(Message(type=kind, from_=2, to=1, term=2))
         (answer,) = drain(node)
         assert (answer.type, answer.to, answer.term) == (APP_RESP, 2, 3)
 
     def test_vote_waits_for_disk_but_heartbeat_reply_does_not(self):
-        node = node_with(async_storage_writes=True)
+        node = node_with()
         node.step(Message(type=VOTE, from_=2, to=1, term=1))
         ready = node.ready()
         assert ready.messages == []
         assert [m.type for m in ready.messages_after_append] == [VOTE_RESP]
         assert ready.hard_state == HardState(term=1, vote=2)
         assert ready.must_sync
-        node.advance(ready)
+        advance(node, ready)
         node.step(Message(type=HEARTBEAT, from_=2, to=1, term=1))
         ready = node.ready()
         assert [m.type for m in ready.messages] == [MessageType.MSG_HEARTBEAT_RESP]
@@ -259,7 +271,7 @@ class TestElections:
 
     def test_a_candidate_yields_to_the_leader_of_its_term(self):
         node = node_with()
-        node.campaign()
+        start_election(node)
         drain(node)
         node.step(Message(type=APP, from_=2, to=1, term=1))
         assert (node.raft.role, node.raft.lead) == (Role.FOLLOWER, 2)
@@ -276,7 +288,7 @@ class TestElections:
         node = node_with(election_tick=50)
         drawn: set[int] = set()
         for _ in range(20):
-            node.campaign()
+            start_election(node)
             drain(node)
             drawn.add(node.raft.randomized_election_timeout)
         assert len(drawn) > 5
@@ -315,7 +327,7 @@ class TestReplication:
     )
     def test_a_majority_commits(self, voters, acks, committed):
         node = node_with(voters=range(1, voters + 1))
-        node.campaign()
+        start_election(node)
         drain(node)
         for voter in range(2, voters + 1):
             node.step(Message(type=VOTE_RESP, from_=voter, to=1, term=1))
@@ -338,7 +350,11 @@ class TestReplication:
                 entries=[Entry(term=1, index=3)],
             )
         )  # fmt: skip
-        assert [e.index for e in node.ready().committed_entries] == [1, 2, 3]
+        ready = node.ready()
+        assert [e.index for e in ready.committed_entries] == [1, 2]
+        node.raft.config.storage.append(ready.entries)  # type: ignore[attr-defined]
+        node.persisted(ready)
+        assert [e.index for e in node.ready().committed_entries] == [3]
 
     @pytest.mark.parametrize(
         ("index", "term", "rejected", "hint"),
@@ -381,7 +397,7 @@ class TestReplication:
     def test_leader_repairs_every_log_of_figure_7(self, follower):
         leader = node_with(1, 1, 1, 4, 4, 5, 5, 6, 6, 6, hard_state=HardState(term=8))
         other = node_with(*follower, id_=2, hard_state=HardState(term=8))
-        leader.campaign()
+        start_election(leader)
         drain(leader)
         leader.step(Message(type=VOTE_RESP, from_=3, to=1, term=9))
         messages = drain(leader)
@@ -406,7 +422,7 @@ class TestReplication:
         ):
             leader = node_with(*ours, hard_state=HardState(term=8), max_size_per_msg=1 << 30)
             other = node_with(*theirs, id_=2, hard_state=HardState(term=8))
-            leader.campaign()
+            start_election(leader)
             drain(leader)
             leader.step(Message(type=VOTE_RESP, from_=3, to=1, term=9))
             messages = drain(leader)
@@ -457,8 +473,8 @@ class TestPersistence:
     """Tests for sections 3.8 and 10.2.1 of the Raft dissertation."""
 
     def test_the_leader_counts_its_own_log_only_when_it_is_durable(self):
-        node = node_with(async_storage_writes=True)
-        node.campaign()
+        node = node_with()
+        start_election(node)
         node.persisted(node.ready())
         node.step(Message(type=VOTE_RESP, from_=2, to=1, term=1))
         first = node.ready()
@@ -479,8 +495,8 @@ class TestPersistence:
         assert node.raft.log.committed == 0
 
     def test_writes_of_an_earlier_term_do_not_count_later(self):
-        node = node_with(async_storage_writes=True)
-        node.campaign()
+        node = node_with()
+        start_election(node)
         node.persisted(node.ready())
         node.step(Message(type=VOTE_RESP, from_=2, to=1, term=1))
         old = node.ready()

@@ -7,9 +7,9 @@ from swarm.manager.core.raft.progress import Inflights, Progress, ProgressState
 
 def test_a_window_is_full_by_count_and_freed_in_order():
     window = Inflights(2)
-    window.add(3, 10)
+    window.add(3)
     assert not window.full()
-    window.add(5, 10)
+    window.add(5)
     assert window.full()
     window.free_le(4)
     assert (window.full(), window.count()) == (False, 1)
@@ -18,34 +18,20 @@ def test_a_window_is_full_by_count_and_freed_in_order():
     window.free_le(9)
 
 
-def test_window_is_full_after_crossing_byte_limit():
-    window = Inflights(10, max_bytes=100)
-    window.add(1, 99)
-    assert not window.full()
-    window.add(2, 500)
-    assert window.full()
-    window.free_le(1)
-    assert window.full()
-    window.free_le(2)
-    assert not window.full()
-    window.add(3, 100)
-    assert window.full()
-
-
 def test_nothing_goes_into_a_full_window():
     window = Inflights(1)
-    window.add(1, 1)
+    window.add(1)
     with pytest.raises(AssertionError):
-        window.add(2, 1)
+        window.add(2)
     window.reset()
-    window.add(2, 1)
+    window.add(2)
 
 
 def test_a_probe_pauses_until_answered():
     progress = Progress(match=3, next=5)
-    progress.sent_entries(0, 0)
+    progress.sent_entries(0)
     assert not progress.is_paused()
-    progress.sent_entries(2, 20)
+    progress.sent_entries(2)
     assert progress.is_paused()
     assert progress.next == 5
     assert progress.maybe_update(4)
@@ -55,9 +41,9 @@ def test_a_probe_pauses_until_answered():
 def test_replication_advances_until_the_window_is_full():
     progress = Progress(match=3, next=4, inflights=Inflights(2))
     progress.become_replicate()
-    progress.sent_entries(2, 20)
+    progress.sent_entries(2)
     assert (progress.next, progress.is_paused()) == (6, False)
-    progress.sent_entries(1, 10)
+    progress.sent_entries(1)
     assert (progress.next, progress.is_paused()) == (7, True)
 
 

@@ -3,10 +3,11 @@
 import pytest
 
 from swarm import api
-from swarm.api import ConfChange, ConfState, Entry, Message, Snapshot
+from swarm.api import ConfState, Entry, Message, Snapshot
 from swarm.manager.core.raft import Role
 from swarm.manager.core.raft.errors import Compacted, ProposalDropped
 from swarm.manager.core.raft.progress import ProgressState
+from tests.support.raft_driver import end_lease, parse_change
 
 
 def receive(member, kind, from_, term, **fields) -> None:
@@ -32,7 +33,7 @@ def install(member, index) -> None:
 @pytest.fixture
 def group(make_group):
     """Return three nodes. Node 1 leads in term 1, and all have committed entry 2."""
-    group = make_group([1, 2, 3], pre_vote=True, check_quorum=True)
+    group = make_group([1, 2, 3])
     group.elect(1)
     return group
 
@@ -48,6 +49,7 @@ class TestElections:
     def test_pre_candidate_learns_the_term_from_a_rejection(self, group):
         group.isolate(1)
         answers(group[3], api.MSG_HEARTBEAT, 1, 7)
+        end_lease(group[3].node)
         group[2].node.campaign()
         group.settle()
         assert (group[2].raft.term, group[2].raft.role) == (7, Role.FOLLOWER)
@@ -69,9 +71,10 @@ class TestElections:
         assert not group[1].node.has_ready()
 
     def test_late_winner_has_a_whole_timeout_to_be_heard(self, make_group):
-        group = make_group([1, 2, 3], check_quorum=True)
+        group = make_group([1, 2, 3])
         group[1].node.campaign()
         group.work()
+        answers(group[1], api.MSG_PRE_VOTE_RESP, 2, 1)
         group.tick(1, 9)
         answers(group[1], api.MSG_VOTE_RESP, 2, 1)
         group.tick(1, 9)
@@ -91,6 +94,7 @@ class TestElections:
         group[1].node.propose(b"x")
         group.settle()
         answers(group[3], api.MSG_HEARTBEAT, 1, 1, commit=3)
+        end_lease(group[3].node)
         (rejection,) = answers(group[3], api.MSG_VOTE, 2, 1)
         group[2].node.campaign()
         group[2].node.step(rejection)
@@ -137,7 +141,7 @@ class TestReplication:
         member = make_group([1, 2, 3], index=9)[1]
         install(member, 5)
         ready = member.node.ready()
-        assert (ready.snapshot, ready.messages[0].index) == (None, 9)
+        assert (ready.snapshot, ready.messages_after_append[0].index) == (None, 9)
 
     def test_uncommitted_data_may_fill_the_limit_exactly(self, make_group):
         node = make_group([1, 2, 3], max_uncommitted_size=4).elect(1).node
@@ -150,9 +154,6 @@ class TestReplication:
         node = make_group([1, 2, 3], max_uncommitted_size=4).elect(1).node
         assert [node.propose(b"12345"), node.propose(b"")] == [3, 4]
 
-    def test_proposal_without_entries_is_ignored(self, group):
-        assert answers(group[1], api.MSG_PROP, 2, 0) == []
-
     def test_former_leader_forwards_a_read(self, group):
         (sent,) = answers(group[2], api.MSG_READ_INDEX, 3, 0, context=b"r")
         assert (sent.from_, sent.to) == (3, 1)
@@ -164,7 +165,7 @@ class TestReplication:
         group.settle()
         leader.node.read_index(b"a")
         leader.node.read_index(b"b")
-        leader.node.apply_conf_change(ConfChange(changes=[{"node_id": 4}]))
+        leader.node.apply_conf_change(parse_change("v4"))
         group.settle()
         answers(leader, api.MSG_HEARTBEAT_RESP, 4, 1, context=b"garbage")
         assert [state.request_ctx for state in leader.read_states] == [b"old"]
@@ -178,13 +179,13 @@ class TestSlowDisk:
     @pytest.fixture
     def member(self, make_group):
         """Return a follower that has the uncommitted entries 2 to 5 of term 1 on its disk."""
-        member = make_group([1, 2, 3], async_storage_writes=True)[1]
+        member = make_group([1, 2, 3])[1]
         append(member, 1, 2, 5)
         member.work()
         return member
 
     def test_leader_counts_only_its_finished_writes(self, make_group):
-        leader = make_group([1], async_storage_writes=True).elect(1)
+        leader = make_group([1]).elect(1)
         writes = [(leader.node.propose(data), leader.node.ready()) for data in (b"x", b"y")]
         for index, ready in writes:
             leader.save(ready)

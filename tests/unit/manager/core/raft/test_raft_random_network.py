@@ -11,12 +11,8 @@ from collections import deque
 import pytest
 
 from swarm.api import (
-    CONF_CHANGE_ADD_LEARNER_NODE,
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
     ENTRY_CONF_CHANGE,
     ConfChange,
-    ConfChangeSingle,
     ConfState,
     Entry,
     Message,
@@ -25,6 +21,7 @@ from swarm.api import (
 )
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
 from swarm.manager.core.raft.errors import ProposalDropped, StepPeerNotFound
+from tests.support.raft_driver import last_applied_index, parse_change
 
 IDS = (1, 2, 3, 4, 5)
 FIRST = Snapshot(index=1, term=1, conf_state=ConfState(voters=IDS))
@@ -58,10 +55,6 @@ class Machine:
                 rng=rng,
                 applied=disk.saved.index,
                 election_tick=5,
-                check_quorum=True,
-                pre_vote=True,
-                async_storage_writes=True,
-                step_down_on_removal=True,
                 max_inflight_msgs=4,
                 max_size_per_msg=200,
             )
@@ -106,7 +99,7 @@ class Machine:
             world.saw_applied(self.id, entry)
             if entry.type == ENTRY_CONF_CHANGE:
                 self.conf_state = self.node.apply_conf_change(ConfChange.FromString(entry.data))
-        index = ready.last_applied_index()
+        index = last_applied_index(ready)
         self.node.applied(index)
         if self.rng.random() < 0.05 and index > self.disk.first_index():
             term = self.disk.term(index)
@@ -213,7 +206,7 @@ class World:
         copy = Message.FromString(message.SerializeToString())
         try:
             self.machines[message.to].node.step(copy)
-        except (ProposalDropped, StepPeerNotFound):
+        except StepPeerNotFound:
             return
 
     def propose(self, machine: Machine) -> None:
@@ -229,13 +222,9 @@ class World:
         machine.node.read_index(context)
 
     def change(self, machine: Machine) -> None:
-        kinds = (CONF_CHANGE_ADD_NODE, CONF_CHANGE_REMOVE_NODE, CONF_CHANGE_ADD_LEARNER_NODE)
-        singles = [
-            ConfChangeSingle(type=self.rng.choice(kinds), node_id=self.rng.choice(IDS))
-            for _ in range(self.rng.randrange(1, 4))
-        ]
+        word = f"{self.rng.choice('vrl')}{self.rng.choice(IDS)}"
         try:
-            machine.node.propose_conf_change(ConfChange(changes=singles))
+            machine.node.propose_conf_change(parse_change(word))
         except ProposalDropped:
             return
 
@@ -273,7 +262,7 @@ class World:
     def transfer_leadership(self, message: Message) -> None:
         try:
             self.machines[message.to].node.step(message)
-        except (ProposalDropped, StepPeerNotFound):
+        except StepPeerNotFound:
             pass
         if message.type == MessageType.MSG_SNAP:
             self.machines[message.from_].node.report_snapshot(message.to, ok=True)

@@ -5,11 +5,6 @@ import random
 import pytest
 
 from swarm.api import (
-    CONF_CHANGE_ADD_LEARNER_NODE,
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
-    ConfChange,
-    ConfChangeSingle,
     ConfState,
     Entry,
     HardState,
@@ -18,23 +13,12 @@ from swarm.api import (
     Snapshot,
 )
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
-from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.errors import (
     ProposalDropped,
-    SnapshotTemporarilyUnavailable,
-    StepLocalMessage,
+    StepInvalidMessage,
     StepPeerNotFound,
 )
-from swarm.manager.core.raft.progress import ProgressState
-
-
-def change(*singles: tuple[int, int], **fields) -> ConfChange:
-    return ConfChange(
-        changes=[ConfChangeSingle(type=kind, node_id=node) for kind, node in singles], **fields
-    )
-
-
-ADD, REMOVE = CONF_CHANGE_ADD_NODE, CONF_CHANGE_REMOVE_NODE
+from tests.support.raft_driver import advance, parse_change
 
 
 def bootstrapped(voters, **hard_state) -> MemoryStorage:
@@ -59,7 +43,7 @@ def work(node: RawNode, storage: MemoryStorage) -> list[Entry]:
         ready = node.ready()
         storage.append(ready.entries)
         applied += ready.committed_entries
-        node.advance(ready)
+        advance(node, ready)
     return applied
 
 
@@ -72,8 +56,6 @@ class TestConfig:
             ({"heartbeat_tick": 0}, "heartbeat_tick 0 must be greater than 0"),
             ({"election_tick": 1}, "election_tick 1 must be greater than heartbeat_tick 1"),
             ({"max_inflight_msgs": 0}, "max_inflight_msgs 0 must be"),
-            ({"max_inflight_bytes": 5}, "max_inflight_bytes 5 must not be below"),
-            ({"read_only": ReadOnlyOption.LEASE_BASED}, "LEASE_BASED needs check_quorum"),
         ],
     )
     def test_invalid_config_is_rejected(self, options, reason):
@@ -132,17 +114,11 @@ class TestStart:
 
 
 class TestStep:
-    @pytest.mark.parametrize("name", ["HUP", "BEAT", "UNREACHABLE", "SNAP_STATUS", "CHECK_QUORUM"])
-    def test_local_messages_from_a_peer_are_rejected(self, name):
-        node, _ = single()
-        with pytest.raises(StepLocalMessage):
-            node.step(Message(type=MessageType.Value("MSG_" + name), from_=2, to=1, term=9))
-
     @pytest.mark.parametrize("name", ["APP", "HEARTBEAT", "SNAP", "VOTE", "PRE_VOTE"])
     @pytest.mark.parametrize("sender", [{"from_": 1, "term": 9}, {"from_": 2}, {"term": 9}])
     def test_requests_need_a_sender_and_a_term(self, name, sender):
         node = RawNode(Config(id=1, storage=MemoryStorage(), rng=random.Random(1)))
-        with pytest.raises(StepLocalMessage, match="must come from a peer in a term"):
+        with pytest.raises(StepInvalidMessage, match="must come from a peer in a term"):
             node.step(Message(type=MessageType.Value("MSG_" + name), to=1, **sender))
         assert not node.has_ready()
 
@@ -162,10 +138,10 @@ class TestStep:
 class TestProposals:
     def test_proposals_are_dropped_without_a_leader(self, make_group):
         group = make_group([1, 2, 3])
-        with pytest.raises(ProposalDropped, match="no leader"):
+        with pytest.raises(ProposalDropped, match="does not lead"):
             group[1].node.propose(b"x")
         group[1].node.campaign()
-        with pytest.raises(ProposalDropped, match="no leader"):
+        with pytest.raises(ProposalDropped, match="does not lead"):
             group[1].node.propose(b"x")
 
     def test_leader_returns_the_index_of_a_proposal(self):
@@ -173,17 +149,10 @@ class TestProposals:
         assert [node.propose(b"a"), node.propose(b"b")] == [3, 4]
         assert [(e.index, e.data) for e in work(node, storage)] == [(3, b"a"), (4, b"b")]
 
-    def test_follower_forwards_proposals(self, make_group):
+    def test_follower_drops_proposals(self, make_group):
         group = make_group([1, 2, 3])
         group.elect(1)
-        assert group[2].node.propose(b"from two") == 0
-        group.settle()
-        assert group[3].data() == [b"from two"]
-
-    def test_forwarding_can_be_disabled(self, make_group):
-        group = make_group([1, 2, 3], disable_proposal_forwarding=True)
-        group.elect(1)
-        with pytest.raises(ProposalDropped, match="forwards no proposals"):
+        with pytest.raises(ProposalDropped, match="does not lead"):
             group[2].node.propose(b"x")
 
     def test_forwarded_messages_do_not_loop(self, make_group):
@@ -191,7 +160,6 @@ class TestProposals:
         group = make_group([1, 2, 3])
         group[1].raft.become_follower(1, 2)
         group[2].raft.become_follower(1, 1)
-        group[1].node.propose(b"x")
         group[1].node.read_index(b"r")
         for _ in range(10):
             group.work()
@@ -246,56 +214,24 @@ class TestProposals:
     def test_a_dropped_change_leaves_no_change_pending(self, make_group):
         group = make_group([1, 2, 3], max_uncommitted_size=20)
         leader = group.elect(1).node
-        leader.propose(b"x" * 30)
-        add = change((ADD, 4), context=b"y" * 30)
-        with pytest.raises(ProposalDropped):
-            leader.propose_conf_change(add)
-        assert leader.conf_change_obstacle(add) is None
-
-    def test_a_change_that_cannot_be_read_is_dropped(self):
-        node, _ = single()
-        message = Message(
-            type=MessageType.MSG_PROP, from_=1, entries=[Entry(type=1, data=b"\xff\xff")]
-        )
-        with pytest.raises(ProposalDropped, match="cannot be read"):
-            node.step(message)
-
-    def test_change_in_a_dropped_batch_is_not_pending(self):
-        node, storage = single()
-        good = Entry(type=1, data=change((ADD, 2)).SerializeToString())
-        message = Message(
-            type=MessageType.MSG_PROP, from_=1, entries=[good, Entry(type=1, data=b"\xff\xff")]
-        )
-        with pytest.raises(ProposalDropped, match="cannot be read"):
-            node.step(message)
-        assert work(node, storage) == []
-        assert node.conf_change_obstacle(change((ADD, 2))) is None
-
-    def test_proposal_message_is_not_mutated(self):
-        node, _ = single()
-        message = Message(type=MessageType.MSG_PROP, from_=9, entries=[Entry(data=b"x")])
-        before = Message.FromString(message.SerializeToString())
-        node.step(message)
-        assert message == before
+        leader.propose(b"x" * 10)
+        large = parse_change("v4")
+        large.context = b"y" * 30
+        with pytest.raises(ProposalDropped, match="more than 20 bytes"):
+            leader.propose_conf_change(large)
+        assert leader.propose_conf_change(parse_change("v4"))
 
 
 class TestReady:
     def test_ready_numbers_increase_and_idle_ready_is_empty(self):
         node, _ = single()
         first = node.ready()
-        node.advance(first)
+        advance(node, first)
         second = node.ready()
         assert second.number == first.number + 1
         assert [second.entries, second.messages, second.committed_entries] == [[], [], []]
         assert second.hard_state is None
         assert second.soft_state is None
-
-    def test_one_ready_at_a_time_unless_writes_are_async(self):
-        node, _ = single()
-        node.propose(b"x")
-        node.ready()
-        with pytest.raises(AssertionError):
-            node.ready()
 
     def test_commit_index_change_needs_no_sync(self):
         node, storage = single()
@@ -303,7 +239,7 @@ class TestReady:
         ready = node.ready()
         assert ready.must_sync
         storage.append(ready.entries)
-        node.advance(ready)
+        advance(node, ready)
         ready = node.ready()
         assert ready.hard_state == HardState(term=1, vote=1, commit=3)
         assert not ready.must_sync
@@ -317,7 +253,7 @@ class TestReady:
             ready = node.ready()
             storage.append(ready.entries)
             sizes.append(len(ready.committed_entries))
-            node.advance(ready)
+            advance(node, ready)
         assert [size for size in sizes if size] == [2, 2, 1]
 
     def test_single_entry_above_the_limit_is_delivered(self):
@@ -326,7 +262,7 @@ class TestReady:
         assert [len(e.data) for e in work(node, storage)] == [100]
 
     def test_several_readys_share_one_sync(self):
-        node, storage = single(async_storage_writes=True)
+        node, storage = single()
         readys = []
         for data in (b"a", b"b", b"c"):
             node.propose(data)
@@ -340,7 +276,7 @@ class TestReady:
         assert [e.data for e in node.ready().committed_entries] == [b"a", b"b", b"c"]
 
     def test_slow_apply_does_not_block_writes(self):
-        node, storage = single(async_storage_writes=True)
+        node, storage = single()
         given: list[int] = []
         for data in (b"a", b"b", b"c"):
             node.propose(data)
@@ -366,32 +302,31 @@ class TestMembership:
         node, _ = single()
         before = node.status().conf_state
         with pytest.raises(ValueError, match="removed all voters"):
-            node.apply_conf_change(change((REMOVE, 1)))
+            node.apply_conf_change(parse_change("r1"))
         assert node.status().conf_state == before
 
-    @pytest.mark.parametrize("steps_down", [True, False])
-    def test_demoted_leader_steps_down_if_configured(self, make_group, steps_down):
-        group = make_group([1, 2, 3], step_down_on_removal=steps_down)
+    def test_demoted_leader_steps_down(self, make_group):
+        group = make_group([1, 2, 3])
         leader = group.elect(1).node
-        leader.propose_conf_change(change((CONF_CHANGE_ADD_LEARNER_NODE, 1)))
+        leader.propose_conf_change(parse_change("l1"))
         group.settle()
         assert list(leader.status().conf_state.learners) == [1]
-        assert group.leaders() == ([] if steps_down else [1])
+        assert group.leaders() == []
 
-    def test_conf_change_obstacle_gives_the_reason(self, make_group):
-        group = make_group([1, 2, 3])
-        assert group[1].node.conf_change_obstacle(change((ADD, 4))) == "this node does not lead"
+    def test_rejected_change_has_a_reason_and_is_not_logged(self, make_group):
+        group = make_group([1])
+        with pytest.raises(ProposalDropped, match="this node does not lead"):
+            group[1].node.propose_conf_change(parse_change("v2"))
         leader = group.elect(1).node
-        assert leader.conf_change_obstacle(change((ADD, 4))) is None
-        assert "nothing to leave" in leader.conf_change_obstacle(change())
-        gone = leader.conf_change_obstacle(change((REMOVE, 1), (REMOVE, 2), (REMOVE, 3)))
-        assert gone == "removed all voters"
+        with pytest.raises(ProposalDropped, match="removed all voters"):
+            leader.propose_conf_change(parse_change("r1"))
+        assert leader.propose_conf_change(parse_change("v2")) == 3
 
     def test_conf_change_waits_for_inherited_entries(self, make_group):
         """The inherited log may hold a config change, and a second could split the majority."""
         group = make_group([1, 2, 3])
         group.elect(1)
-        group[1].node.propose_conf_change(change((ADD, 4)))
+        group[1].node.propose_conf_change(parse_change("v4"))
         inherited = group[1].raft.log.last_index()
         group.work(1)
         group.deliver()
@@ -399,15 +334,16 @@ class TestMembership:
         group.isolate(1)
         group.deliver()
         leader = group[2]
+        group.end_leases()
         leader.node.campaign()
         while leader.raft.role is not Role.LEADER:
             group.work(2, 3)
             group.deliver()
-        obstacle = leader.node.conf_change_obstacle(change((ADD, 5)))
-        assert f"may wait at index {inherited}" in obstacle
+        with pytest.raises(ProposalDropped, match=f"may wait at index {inherited}"):
+            leader.node.propose_conf_change(parse_change("v5"))
         group.settle()
         assert list(leader.conf_state.voters) == [1, 2, 3, 4]
-        assert leader.node.conf_change_obstacle(change((ADD, 5))) is None
+        assert leader.node.propose_conf_change(parse_change("v5"))
 
     def test_caught_up_new_leader_changes_config_immediately(self, make_group):
         group = make_group([1, 2, 3])
@@ -417,27 +353,21 @@ class TestMembership:
             group.work()
             group.deliver()
         assert leader.raft.log.applied == 1
-        leader.node.propose_conf_change(change((ADD, 4)))
+        leader.node.propose_conf_change(parse_change("v4"))
         group.settle()
         assert list(leader.conf_state.voters) == [1, 2, 3, 4]
 
-    def test_conf_change_validation_can_be_disabled(self):
-        node, _ = single(disable_conf_change_validation=True)
-        node.propose_conf_change(change((ADD, 2)))
-        node.propose_conf_change(change((ADD, 3)))
-        entries = node.ready().entries
-        assert [entry.type for entry in entries] == [1, 1]
-
     def test_a_group_grows_from_one_to_five_and_shrinks_to_one(self, make_group):
-        group = make_group([1], check_quorum=True, pre_vote=True, step_down_on_removal=True)
+        group = make_group([1])
         group.elect(1)
         for id_ in (2, 3, 4, 5):
             group.add(id_)
-            group[1].node.propose_conf_change(change((ADD, id_)))
+            group[1].node.propose_conf_change(parse_change(f"v{id_}"))
             group.settle()
         assert list(group[5].conf_state.voters) == [1, 2, 3, 4, 5]
-        group[1].node.propose_conf_change(change(*[(REMOVE, id_) for id_ in (1, 2, 3, 4)]))
-        group.settle()
+        for id_ in (4, 3, 2, 1):
+            group[1].node.propose_conf_change(parse_change(f"r{id_}"))
+            group.settle()
         assert group.leaders() == []
         for _ in range(20):
             group.tick(5)
@@ -452,44 +382,28 @@ class TestMembership:
         group = make_group([1, 2, 3])
         leader = group.elect(1).node
         group.isolate(3)
-        leader.propose_conf_change(change((REMOVE, 3)))
+        leader.propose_conf_change(parse_change("r3"))
         leader.transfer_leader(3)
         group.settle()
         assert leader.status().lead_transferee == 0
         assert leader.propose(b"again")
 
-    def test_leaving_waits_while_leadership_is_transferred(self, make_group):
-        group = make_group([1, 2, 3], election_tick=3)
-        leader = group.elect(1)
-        group.isolate(3)
-        leader.node.propose_conf_change(change((ADD, 4), (REMOVE, 2)))
-        group.add(4)
-        leader.node.transfer_leader(3)
-        group.settle()
-        assert leader.node.status().conf_state.auto_leave
-        group.tick(1, 3)
-        group.settle()
-        assert list(leader.node.status().conf_state.voters) == [1, 3, 4]
-        assert not leader.node.status().conf_state.voters_outgoing
-
 
 class TestReads:
     def test_smaller_quorum_releases_pending_reads(self, make_group):
-        group = make_group([1, 2, 3], index=2)
+        group = make_group([1, 2], index=2)
         leader = group.elect(1)
-        leader.node.propose_conf_change(change((REMOVE, 2), (REMOVE, 3), transition=2))
-        group.settle()
-        leader.node.propose_conf_change(change())
+        leader.node.propose_conf_change(parse_change("r2"))
         group.work(1)
         group.deliver()
-        group.work(2, 3)
+        group.work(2)
         leader.node.read_index(b"r")
-        group.cut = {(2, 1), (3, 1)}  # drop all further replies from the followers
+        group.cut = {(2, 1)}  # drop all further replies from the follower
         group.messages, acknowledged = [], group.messages
         for message in acknowledged:
             leader.node.step(message)
         group.settle()
-        assert not leader.node.status().conf_state.voters_outgoing
+        assert leader.node.status().conf_state.voters == [1]
         assert [read.request_ctx for read in leader.read_states] == [b"r"]
 
     def test_heartbeat_reply_does_not_confirm_later_reads(self, make_group):
@@ -566,7 +480,8 @@ class TestReads:
         storage.append([Entry(term=1, index=2, data=b"acknowledged")])
         node = RawNode(Config(id=1, storage=storage, rng=random.Random(1)))
         node.campaign()
-        node.advance(node.ready())
+        for _ in ("pre-vote", "vote"):
+            advance(node, node.ready())
         assert node.status().role is Role.LEADER
         node.read_index(b"r")
         states = []
@@ -574,42 +489,13 @@ class TestReads:
             ready = node.ready()
             storage.append(ready.entries)
             states += ready.read_states
-            node.advance(ready)
+            advance(node, ready)
         assert [state.index for state in states] == [3]
-
-    def test_lease_read_is_answered_immediately(self, make_group):
-        group = make_group([1, 2, 3], check_quorum=True, read_only=ReadOnlyOption.LEASE_BASED)
-        leader = group.elect(1)
-        leader.node.read_index(b"r")
-        ready = leader.node.ready()
-        assert [read.request_ctx for read in ready.read_states] == [b"r"]
-        assert ready.messages == []
 
 
 class TestSnapshots:
-    def test_unavailable_snapshot_is_requested_again(self, make_group):
-        group = make_group([1, 2, 3])
-        leader = group.elect(1)
-        group.isolate(3)
-        leader.node.propose(b"x")
-        group.settle()
-        leader.storage.compact(3)
-
-        def not_yet():
-            raise SnapshotTemporarilyUnavailable
-
-        leader.storage.snapshot = not_yet
-        group.heal()
-        group.tick(1)
-        group.settle()
-        assert leader.node.status().progress[3].state is ProgressState.PROBE
-        del leader.storage.snapshot
-        group.tick(1)
-        group.settle()
-        assert leader.node.status().progress[3].match == 3
-
     def test_inactive_follower_is_sent_no_snapshot(self, make_group):
-        group = make_group([1, 2, 3], check_quorum=True, election_tick=4)
+        group = make_group([1, 2, 3], election_tick=4)
         leader = group.elect(1)
         group.isolate(3)
         leader.node.propose(b"x")
@@ -636,7 +522,7 @@ class TestSnapshots:
         node = RawNode(Config(id=2, storage=storage, rng=random.Random(1)))
         old = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1, 2]))
         node.step(Message(type=MessageType.MSG_SNAP, from_=1, to=2, term=2, snapshot=old))
-        assert [m.index for m in node.ready().messages] == [1]
+        assert [m.index for m in node.ready().messages_after_append] == [1]
 
     def test_append_below_snapshot_returns_commit_index(self):
         storage = MemoryStorage()
@@ -647,7 +533,7 @@ class TestSnapshots:
         node.step(
             Message(type=MessageType.MSG_APP, from_=1, to=2, term=2, index=3, log_term=1, commit=4)
         )
-        (answer,) = node.ready().messages
+        (answer,) = node.ready().messages_after_append
         assert (answer.index, answer.reject) == (5, False)
 
     def test_snapshot_matching_the_log_only_advances_commit(self, make_group):
@@ -672,7 +558,7 @@ class TestSnapshots:
         group = make_group([1], index=2)
         leader = group.elect(1)
         before = leader.storage.latest
-        leader.node.propose_conf_change(change((ADD, 2)))
+        leader.node.propose_conf_change(parse_change("v2"))
         leader.node.propose(b"x")
         group.settle()
         leader.storage.latest = before
@@ -694,16 +580,14 @@ class TestSnapshots:
         ready = node.ready()
         assert ready.snapshot == snapshot
         storage.apply_snapshot(snapshot)
-        node.advance(ready)
+        advance(node, ready)
         assert (storage.last_index(), node.status().applied) == (5, 5)
-        assert [m.index for m in ready.messages] == [5]
+        assert [m.index for m in ready.messages_after_append] == [5]
 
     @pytest.mark.parametrize("written_first", [True, False])
     def test_no_campaign_while_snapshot_is_written_or_applied(self, written_first):
         storage = bootstrapped([1, 2])
-        node = RawNode(
-            Config(id=2, storage=storage, rng=random.Random(1), async_storage_writes=True)
-        )
+        node = RawNode(Config(id=2, storage=storage, rng=random.Random(1)))
         snapshot = Snapshot(index=5, term=2, conf_state=ConfState(voters=[1, 2]))
         node.step(Message(type=MessageType.MSG_SNAP, from_=1, to=2, term=2, snapshot=snapshot))
         ready = node.ready()
@@ -717,7 +601,7 @@ class TestSnapshots:
         assert node.status().role is Role.FOLLOWER
         second()
         node.campaign()
-        assert node.status().role is Role.CANDIDATE
+        assert node.status().role is Role.PRE_CANDIDATE
 
     def test_snapshot_and_later_entries_can_share_a_ready(self):
         storage = bootstrapped([1, 2])
@@ -735,7 +619,7 @@ class TestSnapshots:
         assert ready.committed_entries == []
         storage.apply_snapshot(snapshot)
         storage.append(ready.entries)
-        node.advance(ready)
+        advance(node, ready)
         assert [e.index for e in node.ready().committed_entries] == [6]
 
     def test_report_on_follower_or_unknown_peer_is_ignored(self):
@@ -770,17 +654,13 @@ class TestTransfer:
         leader.transfer_leader(3)
         assert leader.status().lead_transferee == 3
 
-    def test_transfer_to_the_leader_aborts_pending_transfer(self, make_group):
+    @pytest.mark.parametrize(("node", "transferee"), [(1, 1), (1, 9), (2, 3)])
+    def test_impossible_transfer_is_ignored(self, make_group, node, transferee):
         group = make_group([1, 2, 3])
-        leader = group.elect(1).node
-        group.isolate(3)
-        leader.transfer_leader(3)
-        group.settle()
-        leader.transfer_leader(1)
-        assert leader.status().lead_transferee == 0
-        assert leader.propose(b"taken again")
-        leader.transfer_leader(1)
-        assert leader.status().role is Role.LEADER
+        group.elect(1)
+        group[node].node.transfer_leader(transferee)
+        assert group[node].node.status().lead_transferee == 0
+        assert not group[node].node.has_ready()
 
     def test_leadership_is_not_transferred_to_a_learner(self, make_group):
         group = make_group([1, 2], learners=[3])
@@ -796,5 +676,6 @@ class TestTransfer:
         leader.transfer_leader(3)
         group.tick(1, 4)
         assert leader.status().lead_transferee == 3
+        group.settle()
         group.tick(1)
-        assert leader.status().lead_transferee == 0
+        assert (leader.status().role, leader.status().lead_transferee) == (Role.LEADER, 0)

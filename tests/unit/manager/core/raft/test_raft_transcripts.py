@@ -1,12 +1,14 @@
 """Runs the Raft scenarios in tests/unit/transcripts and compares their output line by line.
 
-Each block of a transcript has a command, optional input, `----` and the expected output.
+Each block of a transcript has a command, `----` and the expected output.
 `SWARM_REGENERATE=1 pytest <this file>` rewrites the output. Review the diff before you commit it.
 
-    nodes 3 voters=(1,2,3) [learners=(4)] [index=2] [async] [pre_vote] ... options of Config
-    campaign|tick|ready|write|apply|restart <id> [ticks]
-    propose <id> <data>            propose-conf-change <id> [transition=explicit|implicit]
-    settle [ids]                   ready, deliver, write, apply until nothing is left
+    nodes 3 voters=(1,2,3) [learners=(4)] [index=2] [election_tick=3] ... numbers of Config
+    campaign|restart <id>          tick <id> [ticks]
+    ready|write|apply <ids>        take a Ready; finish the oldest write; finish the oldest apply
+    process <ids>                  take a Ready, and write and apply it immediately
+    propose <id> <data>            propose-conf-change <id> v4|l4|r4 (voter, learner, remove)
+    settle [ids]                   write, apply, process and deliver until nothing is left
     deliver [to ...] [drop=(...)]  the messages under way, to all or to some
     show <id> | states             what a leader knows of the others; everybody's role
     log <id> | view <id>           what is on its disk; the log as it sees it
@@ -14,12 +16,14 @@ Each block of a transcript has a command, optional input, `----` and the expecte
     unreachable <id> <peer>        snapshot-report <id> <peer> ok|failed
     wipe <id>                      it comes back with the log that it began with
     quiet | loud
+
+A follower's lease ends after `election_tick` ticks, 10 by default. It campaigns by itself only
+after twice that time, less one tick.
 """
 
 from __future__ import annotations
 
 import os
-import random
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
@@ -27,15 +31,8 @@ from pathlib import Path
 import pytest
 
 from swarm.api import (
-    CONF_CHANGE_ADD_LEARNER_NODE,
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
-    CONF_CHANGE_TRANSITION_AUTO,
-    CONF_CHANGE_TRANSITION_JOINT_EXPLICIT,
-    CONF_CHANGE_TRANSITION_JOINT_IMPLICIT,
     ENTRY_CONF_CHANGE,
     ConfChange,
-    ConfChangeSingle,
     ConfState,
     Entry,
     Message,
@@ -43,43 +40,31 @@ from swarm.api import (
     Snapshot,
 )
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready
-from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.errors import RaftError
 from tests.support.paths import ROOT
+from tests.support.raft_driver import (
+    CHANGE_TYPE_BY_LETTER,
+    LongestTimeout,
+    last_applied_index,
+    parse_change,
+)
 
 STORIES = ROOT / "tests/unit/transcripts"
 REGENERATE = bool(os.environ.get("SWARM_REGENERATE"))
-PROMISES = {MessageType.MSG_APP_RESP, MessageType.MSG_VOTE_RESP, MessageType.MSG_PRE_VOTE_RESP}
-
-KINDS = {
-    "v": CONF_CHANGE_ADD_NODE,
-    "l": CONF_CHANGE_ADD_LEARNER_NODE,
-    "r": CONF_CHANGE_REMOVE_NODE,
-}
-TRANSITIONS = {
-    "auto": CONF_CHANGE_TRANSITION_AUTO,
-    "explicit": CONF_CHANGE_TRANSITION_JOINT_EXPLICIT,
-    "implicit": CONF_CHANGE_TRANSITION_JOINT_IMPLICIT,
-}
-
-_OTHER_SETS = ("learners", "voters_outgoing", "learners_next")
 
 
 def describe_entry(entry: Entry) -> str:
     if entry.type == ENTRY_CONF_CHANGE:
-        change = ConfChange.FromString(entry.data)
-        letters = {kind: letter for letter, kind in KINDS.items()}
-        words = [f"{letters[single.type]}{single.node_id}" for single in change.changes]
-        return f"{entry.term}/{entry.index} change({' '.join(words)})"
+        single = ConfChange.FromString(entry.data).single
+        letters = {kind: letter for letter, kind in CHANGE_TYPE_BY_LETTER.items()}
+        return f"{entry.term}/{entry.index} change({letters[single.type]}{single.node_id})"
     return f'{entry.term}/{entry.index} "{entry.data.decode()}"'
 
 
 def describe_snapshot(snapshot: Snapshot) -> str:
     state = snapshot.conf_state
-    parts = [f"voters={list(state.voters)}"]
-    sets = {name: list(getattr(state, name)) for name in _OTHER_SETS}
-    parts += [f"{name}={ids}" for name, ids in sets.items() if ids]
-    return f"{snapshot.term}/{snapshot.index} {' '.join(parts)}"
+    learners = f" learners={list(state.learners)}" if state.learners else ""
+    return f"{snapshot.term}/{snapshot.index} voters={list(state.voters)}{learners}"
 
 
 def describe_message(message: Message) -> str:
@@ -122,14 +107,9 @@ def describe_ready(ready: Ready) -> list[str]:
         lines.append(f"restore {describe_snapshot(ready.snapshot)}")
     lines += [f"append {describe_entry(entry)}" for entry in ready.entries]
     lines += [f"apply {describe_entry(entry)}" for entry in ready.committed_entries]
-    # With synchronous writes, `messages` also contains the votes and acknowledgements.
-    messages = [*ready.messages, *ready.messages_after_append]
-    lines += [f"{describe_kind(message)} {describe_message(message)}" for message in messages]
+    lines += [f"send {describe_message(message)}" for message in ready.messages]
+    lines += [f"promise {describe_message(message)}" for message in ready.messages_after_append]
     return lines or ["nothing"]
-
-
-def describe_kind(message: Message) -> str:
-    return "promise" if message.type in PROMISES else "send"
 
 
 class StoryStorage(MemoryStorage):
@@ -152,15 +132,11 @@ class Actor:
 
     def start(self, applied: int) -> None:
         self.node = RawNode(
-            Config(storage=self.storage, rng=random.Random(1), applied=applied, **self.options)
+            Config(storage=self.storage, rng=LongestTimeout(), applied=applied, **self.options)
         )
         self.unwritten: deque[Ready] = deque()
         self.unapplied: deque[Ready] = deque()
         self.conf_state = self.storage.initial_state()[1]
-
-    @property
-    def is_async(self) -> bool:
-        return self.options.get("async_storage_writes", False)
 
     def write(self) -> Ready:
         ready = self.unwritten.popleft()
@@ -195,10 +171,8 @@ class Story:
         self.actors: dict[int, Actor] = {}
         self.messages: list[Message] = []
         self.loud = True
-        self.input: list[str] = []
 
-    def run(self, command: str, given: list[str]) -> str:
-        self.input = given
+    def run(self, command: str) -> str:
         words = command.split()
         positional = [word for word in words[1:] if "=" not in word]
         named = dict(word.split("=", 1) for word in words[1:] if "=" in word)
@@ -217,13 +191,10 @@ class Story:
         self.loud = True
         return []
 
-    def do_nodes(self, count: str, *flags: str, **named: str) -> list[str]:
+    def do_nodes(self, count: str, **named: str) -> list[str]:
         ids = {key: _ids(named.pop(key, "()")) for key in ("voters", "learners")}
         index = int(named.pop("index", "0"))
         options = {key: int(value) for key, value in named.items()}
-        options |= {{"async": "async_storage_writes"}.get(flag, flag): True for flag in flags}
-        if options.pop("lease_reads", False):
-            options["read_only"] = ReadOnlyOption.LEASE_BASED
         for _ in range(int(count)):
             storage = StoryStorage()
             if index:
@@ -245,18 +216,9 @@ class Story:
         self._node(id_).propose(data.encode())
         return []
 
-    def do_propose_conf_change(self, id_: str, transition: str = "auto") -> list[str]:
-        words = " ".join(self.input).split()
-        change = ConfChange(
-            transition=TRANSITIONS[transition],
-            changes=[
-                ConfChangeSingle(type=KINDS[word[0]], node_id=int(word[1:])) for word in words
-            ],
-        )
-        node = self._node(id_)
-        obstacle = node.conf_change_obstacle(change)
-        node.propose_conf_change(change)
-        return [f"refused: {obstacle}"] if obstacle else []
+    def do_propose_conf_change(self, id_: str, word: str) -> list[str]:
+        self._node(id_).propose_conf_change(parse_change(word))
+        return []
 
     def do_read(self, id_: str, context: str) -> list[str]:
         self._node(id_).read_index(context.encode())
@@ -264,10 +226,6 @@ class Story:
 
     def do_transfer(self, id_: str, to: str) -> list[str]:
         self._node(id_).transfer_leader(int(to))
-        return []
-
-    def do_forget_leader(self, id_: str) -> list[str]:
-        self._node(id_).forget_leader()
         return []
 
     def do_unreachable(self, id_: str, peer: str) -> list[str]:
@@ -297,6 +255,9 @@ class Story:
     def do_ready(self, *ids: str) -> list[str]:
         return self._each(ids, self._ready)
 
+    def do_process(self, *ids: str) -> list[str]:
+        return self._each(ids, self._process)
+
     def do_write(self, *ids: str) -> list[str]:
         return self._each(ids, self._write)
 
@@ -323,15 +284,14 @@ class Story:
         while True:
             before = len(lines)
             for id_ in chosen:
-                if self.actors[id_].node.has_ready():
-                    lines += [f"> {id_} ready", *_indented(self._ready(id_))]
-            moved = self._deliver_quietly(chosen)
-            lines += _indented(moved[1])
-            for id_ in chosen:
                 while self.actors[id_].unwritten:
                     lines += [f"> {id_} written", *_indented(self._write(id_))]
                 while self.actors[id_].unapplied:
                     lines += [f"> {id_} applied", *_indented(self._apply(id_))]
+                if self.actors[id_].node.has_ready():
+                    lines += [f"> {id_} ready", *_indented(self._process(id_))]
+            moved = self._deliver_quietly(chosen)
+            lines += _indented(moved[1])
             if len(lines) == before and not moved[0]:
                 return lines
 
@@ -343,7 +303,7 @@ class Story:
         lines: list[str] = []
         for id_, actor in self.actors.items():
             status = actor.node.status()
-            voter = id_ in actor.node.raft.tracker.config.voters.ids()
+            voter = id_ in actor.node.raft.tracker.config.voters
             lines.append(
                 f"{id_}: {status.role.value} ({'voter' if voter else 'no voter'}) "
                 f"term={status.term} leader={status.lead} commit={status.commit}"
@@ -380,12 +340,16 @@ class Story:
         actor.unwritten.append(ready)
         if ready.committed_entries or ready.snapshot is not None:
             actor.unapplied.append(ready)
-        if not actor.is_async:
-            actor.write()
-            if actor.unapplied:
-                lines += actor.apply()[1]
-            self.messages += ready.messages_after_append
-            actor.node.advance(ready)
+        return lines
+
+    def _process(self, id_: int) -> list[str]:
+        actor = self.actors[id_]
+        assert not actor.unwritten, "an earlier Ready is being written"
+        assert not actor.unapplied, "an earlier Ready is being applied"
+        lines = self._ready(id_)
+        self._write(id_)
+        if actor.unapplied:
+            lines += self._apply(id_)[1:]  # The Ready's lines already say what is applied.
         return lines
 
     def _write(self, id_: int) -> list[str]:
@@ -404,8 +368,8 @@ class Story:
         if not actor.unapplied:
             return ["nothing to apply"]
         ready, lines = actor.apply()
-        actor.node.applied(ready.last_applied_index())
-        return [f"applied up to {ready.last_applied_index()}", *lines]
+        actor.node.applied(last_applied_index(ready))
+        return [f"applied up to {last_applied_index(ready)}", *lines]
 
     def _step(self, message: Message) -> list[str]:
         try:
@@ -436,7 +400,7 @@ def tell(text: str) -> str:
         head = block.split("\n----")[0].split("\n")
         commands = [line for line in head if not line.startswith("#")]
         if commands:
-            outcome = story.run(commands[0], commands[1:])
+            outcome = story.run(*commands)
             told.append("\n".join([*head, "----", outcome]))
         else:
             told.append("\n".join(head))
