@@ -183,7 +183,7 @@ class World:
         elif dice < 0.99:
             self.change(machine)
         elif dice < 0.993:
-            machine.node.transfer_leader(rng.choice(IDS))
+            self.leader_of(machine).transfer_leader(rng.choice(IDS))
         elif dice < 0.996:
             self.cut = {(rng.choice(IDS), rng.choice(IDS)) for _ in range(rng.randrange(0, 12))}
         else:
@@ -209,10 +209,14 @@ class World:
         except StepPeerNotFound:
             return
 
+    def leader_of(self, machine: Machine) -> RawNode:
+        """Return the node that `machine` takes for the leader, or its own if it knows none."""
+        return self.machines.get(machine.node.raft.lead, machine).node
+
     def propose(self, machine: Machine) -> None:
         self.proposals += 1
         try:
-            machine.node.propose(b"%d" % self.proposals)
+            self.leader_of(machine).propose(b"%d" % self.proposals)
         except ProposalDropped:
             return
 
@@ -224,7 +228,7 @@ class World:
     def change(self, machine: Machine) -> None:
         word = f"{self.rng.choice('vrl')}{self.rng.choice(IDS)}"
         try:
-            machine.node.propose_conf_change(parse_change(word))
+            self.leader_of(machine).propose_conf_change(parse_change(word))
         except ProposalDropped:
             return
 
