@@ -8,23 +8,14 @@ from collections.abc import Iterable
 import pytest
 
 from swarm.api import ENTRY_CONF_CHANGE, ConfChange, ConfState, Entry, Message, Snapshot
-from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
-from tests.support.raft_driver import advance, end_lease
-
-
-class AppendingStorage(MemoryStorage):
-    """A storage that returns the state machine's current state as its snapshot."""
-
-    latest: Snapshot | None = None
-
-    def snapshot(self) -> Snapshot:
-        return self.latest if self.latest is not None else super().snapshot()
+from swarm.manager.core.raft import Config, RawNode, Ready, Role
+from tests.support.cores.raft_driver import NewestSnapshotStorage, advance, end_lease
 
 
 class Member:
     """A Raft node with its storage and a state machine that records applied entries."""
 
-    def __init__(self, config: Config, storage: AppendingStorage) -> None:
+    def __init__(self, config: Config, storage: NewestSnapshotStorage) -> None:
         self.config = config
         self.storage = storage
         self.node = RawNode(config)
@@ -45,13 +36,13 @@ class Member:
 
     def apply(self, ready: Ready) -> None:
         if ready.snapshot is not None:
-            self.storage.latest = ready.snapshot
+            self.storage.newest = ready.snapshot
             self.conf_state = ready.snapshot.conf_state
         for entry in ready.committed_entries:
             if entry.type == ENTRY_CONF_CHANGE:
                 self.conf_state = self.node.apply_conf_change(ConfChange.FromString(entry.data))
             self.applied.append(entry)
-            self.storage.latest = Snapshot(
+            self.storage.newest = Snapshot(
                 index=entry.index, term=entry.term, conf_state=self.conf_state
             )
         self.read_states += ready.read_states
@@ -90,7 +81,7 @@ class Group:
 
     def add(self, id_: int, snapshot: Snapshot | None = None, **options) -> Member:
         """Add a node, which starts with an empty log unless a snapshot is given."""
-        storage = AppendingStorage()
+        storage = NewestSnapshotStorage()
         if snapshot is not None:
             storage.apply_snapshot(snapshot)
         config = Config(

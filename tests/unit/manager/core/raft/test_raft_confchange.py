@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from swarm.api import ConfChange, ConfChangeSingle, ConfState
 from swarm.manager.core.raft.confchange import apply_change, restore
 from swarm.manager.core.raft.tracker import ProgressTracker
-from tests.support.raft_driver import parse_change
+from tests.support.cores.raft_driver import parse_change
 
 
 class Config:

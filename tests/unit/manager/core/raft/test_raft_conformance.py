@@ -18,7 +18,7 @@ from swarm.api import (
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
 from swarm.manager.core.raft.errors import ProposalDropped, StepPeerNotFound
 from swarm.manager.core.raft.progress import ProgressState
-from tests.support.raft_driver import advance, end_lease, parse_change
+from tests.support.cores.raft_driver import advance, end_lease, parse_change
 
 ELECTION_TICK = 3
 

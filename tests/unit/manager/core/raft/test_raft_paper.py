@@ -14,7 +14,7 @@ from swarm.api import (
 )
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
 from swarm.manager.core.raft.errors import StepInvalidMessage
-from tests.support.raft_driver import advance, end_lease, parse_change
+from tests.support.cores.raft_driver import advance, end_lease, parse_change
 
 APP, APP_RESP = MessageType.MSG_APP, MessageType.MSG_APP_RESP
 VOTE, VOTE_RESP = MessageType.MSG_VOTE, MessageType.MSG_VOTE_RESP

@@ -7,7 +7,7 @@ from swarm.api import ConfState, Entry, Message, Snapshot
 from swarm.manager.core.raft import Role
 from swarm.manager.core.raft.errors import Compacted, ProposalDropped
 from swarm.manager.core.raft.progress import ProgressState
-from tests.support.raft_driver import end_lease, parse_change
+from tests.support.cores.raft_driver import end_lease, parse_change
 
 
 def receive(member, kind, from_, term, **fields) -> None:

@@ -21,7 +21,7 @@ from swarm.api import (
 )
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
 from swarm.manager.core.raft.errors import ProposalDropped, StepPeerNotFound
-from tests.support.raft_driver import last_applied_index, parse_change
+from tests.support.cores.raft_driver import last_applied_index, parse_change
 
 IDS = (1, 2, 3, 4, 5)
 FIRST = Snapshot(index=1, term=1, conf_state=ConfState(voters=IDS))

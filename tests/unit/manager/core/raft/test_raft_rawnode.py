@@ -18,7 +18,7 @@ from swarm.manager.core.raft.errors import (
     StepInvalidMessage,
     StepPeerNotFound,
 )
-from tests.support.raft_driver import advance, parse_change
+from tests.support.cores.raft_driver import advance, parse_change
 
 
 def bootstrapped(voters, **hard_state) -> MemoryStorage:
@@ -557,11 +557,11 @@ class TestSnapshots:
     def test_new_node_accepts_snapshot_from_before_it_joined(self, make_group):
         group = make_group([1], index=2)
         leader = group.elect(1)
-        before = leader.storage.latest
+        before = leader.storage.newest
         leader.node.propose_conf_change(parse_change("v2"))
         leader.node.propose(b"x")
         group.settle()
-        leader.storage.latest = before
+        leader.storage.newest = before
         leader.storage.compact(3)
         group.add(2)
         leader.node.report_snapshot(2, ok=False)

@@ -39,17 +39,18 @@ from swarm.api import (
     MessageType,
     Snapshot,
 )
-from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready
+from swarm.manager.core.raft import Config, RawNode, Ready
 from swarm.manager.core.raft.errors import RaftError
-from tests.support.paths import ROOT
-from tests.support.raft_driver import (
+from tests.support.cores.raft_driver import (
     CHANGE_TYPE_BY_LETTER,
     LongestTimeout,
+    NewestSnapshotStorage,
     last_applied_index,
     parse_change,
 )
+from tests.support.paths import ROOT
 
-STORIES = ROOT / "tests/unit/transcripts"
+TRANSCRIPTS = ROOT / "tests/unit/transcripts"
 REGENERATE = bool(os.environ.get("SWARM_REGENERATE"))
 
 
@@ -112,19 +113,10 @@ def describe_ready(ready: Ready) -> list[str]:
     return lines or ["nothing"]
 
 
-class StoryStorage(MemoryStorage):
-    """A storage that returns the state machine's current state as its snapshot."""
-
-    newest: Snapshot | None = None
-
-    def snapshot(self) -> Snapshot:
-        return self.newest if self.newest is not None else super().snapshot()
-
-
 class Actor:
     """A Raft node with its storage and the Readys that are waiting to be written or applied."""
 
-    def __init__(self, options: dict, storage: StoryStorage) -> None:
+    def __init__(self, options: dict, storage: NewestSnapshotStorage) -> None:
         self.options = options
         self.storage = storage
         self.first = storage.snapshot()
@@ -164,7 +156,7 @@ class Actor:
         return ready, lines
 
 
-class Story:
+class Transcript:
     """Executes a transcript's commands and describes their results."""
 
     def __init__(self) -> None:
@@ -196,7 +188,7 @@ class Story:
         index = int(named.pop("index", "0"))
         options = {key: int(value) for key, value in named.items()}
         for _ in range(int(count)):
-            storage = StoryStorage()
+            storage = NewestSnapshotStorage()
             if index:
                 storage.apply_snapshot(Snapshot(index=index, term=1, conf_state=ConfState(**ids)))
             id_ = len(self.actors) + 1
@@ -247,7 +239,7 @@ class Story:
 
     def do_wipe(self, id_: str) -> list[str]:
         actor = self.actors[int(id_)]
-        actor.storage = StoryStorage()
+        actor.storage = NewestSnapshotStorage()
         actor.storage.apply_snapshot(actor.first)
         actor.start(actor.first.index)
         return []
@@ -394,20 +386,20 @@ def _indented(lines: list[str]) -> list[str]:
 
 def tell(text: str) -> str:
     """Run a transcript and return its text with the actual output filled in."""
-    story = Story()
+    transcript = Transcript()
     told: list[str] = []
     for block in text.strip().split("\n\n"):
         head = block.split("\n----")[0].split("\n")
         commands = [line for line in head if not line.startswith("#")]
         if commands:
-            outcome = story.run(*commands)
+            outcome = transcript.run(*commands)
             told.append("\n".join([*head, "----", outcome]))
         else:
             told.append("\n".join(head))
     return "\n\n".join(told) + "\n"
 
 
-@pytest.mark.parametrize("path", sorted(STORIES.glob("*.txt")), ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", sorted(TRANSCRIPTS.glob("*.txt")), ids=lambda path: path.stem)
 def test_transcript_matches_actual_behavior(path: Path):
     expected = path.read_text()
     told = tell(expected)
@@ -418,7 +410,7 @@ def test_transcript_matches_actual_behavior(path: Path):
 
 
 def test_transcripts_exist():
-    assert len(list(STORIES.glob("*.txt"))) >= 10
+    assert len(list(TRANSCRIPTS.glob("*.txt"))) >= 10
 
 
 def test_mismatched_transcript_is_detected():

@@ -1,7 +1,8 @@
 """Helpers for the tests that drive a RawNode themselves."""
 
 from swarm import api
-from swarm.manager.core.raft import RawNode, Ready, Role
+from swarm.api import Snapshot
+from swarm.manager.core.raft import MemoryStorage, RawNode, Ready, Role
 
 CHANGE_TYPE_BY_LETTER = {
     "v": api.CONF_CHANGE_ADD_NODE,
@@ -41,3 +42,12 @@ def end_lease(node: RawNode) -> None:
     """Let an election timeout pass on a follower, so that it answers requests for votes again."""
     if node.raft.role is Role.FOLLOWER and node.raft.in_lease():
         node.raft.election_elapsed = node.raft.config.election_tick
+
+
+class NewestSnapshotStorage(MemoryStorage):
+    """A storage that returns the state machine's current state as its snapshot."""
+
+    newest: Snapshot | None = None
+
+    def snapshot(self) -> Snapshot:
+        return self.newest if self.newest is not None else super().snapshot()
