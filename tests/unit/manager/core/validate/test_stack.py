@@ -13,7 +13,7 @@ from swarm.manager.core.store import RandomIds, Store, redacted
 from swarm.manager.core.validate import releases, service, stack, stack_versions
 from swarm.model.messages import copy_with
 from swarm.model.project_files import sent_file_name
-from tests.support.cores.store import commit
+from tests.support.cores.store import commit, try_commit
 
 
 class StackStore:
@@ -404,7 +404,7 @@ def test_deployment_fails_if_its_secret_is_removed_meanwhile(cluster):
     request = api.DeployStackRequest(name="s", services=[spec("web", secrets=["key"])])
     late, _ = stack.deploy(cluster.store, request, cluster.ids, 0, "me")
     cluster.remove("other")
-    cluster.store.apply(cluster.index + 1, 1, api.LogPayload(transactions=[late]))
+    try_commit(cluster.store, late)
     assert not cluster.store.services()
 
 
