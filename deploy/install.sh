@@ -55,6 +55,15 @@ verify_wheel() {
         fail "$wheel doesn't match its checksum in SHA256SUMS. Download it again."
 }
 
+# This is the check of swarm/node/state_format.py. It must run while the old swarmd is still installed.
+refuse_older_state() {
+    state_dir=$(sed -n "s/^ *state[-_]dir *= *[\"']\([^\"']*\).*/\1/p" "$root/etc/swarm/swarmd.toml" 2>/dev/null || true)
+    state_dir=$root${state_dir:-/var/lib/swarm}
+    [ -e "$state_dir/lock" ] || [ -e "$state_dir/node.json" ] || return 0
+    [ -e "$state_dir/format" ] || fail "$state_dir has the state of an older release, which this version can't read. \
+Nothing was changed. To bring its volumes over, see docs/how-to/from-an-older-release.md."
+}
+
 here=$(cd "$(dirname "$0")" && pwd)
 mode="" token="" remote="" advertise="" wheel="" wheelhouse="" venv="" root="${DESTDIR:-}"
 allow="" build="" prepare=no start=yes systemd=yes packages=yes
@@ -94,6 +103,7 @@ elif [ "$(id -u)" != 0 ]; then
     fail "Run this as root, or install into another folder with --root DIR."
 fi
 [ -z "$mode" ] || [ $start = yes ] || fail "--$mode can't be used with --no-start, --prepare or --root." 125
+refuse_older_state
 # The path must be absolute, because the symlinks and the unit file contain it.
 [ -z "$venv" ] || venv=$(cd "$venv" && pwd)
 if [ -n "$root" ]; then
@@ -177,12 +187,11 @@ make_environment() {
     touch "$synced"
 }
 
-# Let /opt/swarm lead to this build, and remove older ones. In 0.2.0, /opt/swarm itself was the build.
+# Let /opt/swarm lead to this build, and remove older ones.
 # The previous build stays, because a swarmctl may still run from it.
 replace_old_builds() {
     previous=$(basename "$(readlink "$root/opt/swarm")")
     if [ -z "$build" ] || [ "$build" = "$previous" ]; then return; fi
-    [ -L "$root/opt/swarm" ] || [ ! -e "$root/opt/swarm/pyvenv.cfg" ] || rm -rf "$root/opt/swarm"
     ln -sfT "swarm-builds/$build" "$root/opt/swarm"
     find "$root/opt/swarm-builds" -mindepth 1 -maxdepth 1 ! -name "$build" ! -name "$previous" -exec rm -rf {} +
 }

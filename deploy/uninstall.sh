@@ -72,7 +72,7 @@ if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     leave || fail "This node can't leave its cluster (see above). Fix that, or use --force."
     if [ -d /run/systemd/system ]; then
         # Disable each unit separately, because one missing unit would fail the whole command.
-        for unit in swarm-docker-api swarm-ui swarmd; do
+        for unit in swarm-ui swarmd; do
             systemctl disable -q --now "$unit" 2>/dev/null || true
         done
     fi
@@ -83,7 +83,6 @@ fi
 
 rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" "$root/usr/local/bin/swarm-uninstall" \
     "$root/usr/local/lib/systemd/system/swarmd.service" \
-    "$root/usr/local/lib/systemd/system/swarm-docker-api.service" \
     "$root/usr/local/lib/systemd/system/swarm-ui.service" \
     "$root/usr/local/lib/sysusers.d/swarm.conf" \
     "$root/usr/local/share/bash-completion/completions/swarmctl" \

@@ -17,7 +17,6 @@ from swarm.model import units
 from swarm.model.conditions import conditions_of
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
 from swarm.model.problems import describe_problem
-from swarm.model.reasons import unmet_of
 
 _LOG_LINES = 5
 # Show the logs of at most this many failing replicas.
@@ -94,7 +93,7 @@ def _show_tasks(client: Client, answer: api.ExplainResponse, head: str) -> None:
     if notes := [*(problem.text for problem in answer.problems), *answer.note.splitlines()]:
         lines += ["", *notes]
     if answer.waits_for:
-        first = unmet_of(answer)[0].service_name
+        first = answer.unmet_dependencies[0].service_name
         lines += ["", f"It waits for {' and '.join(answer.waits_for)}."]
         command = f"swarmctl explain service {first}"
         lines.append(f"See whether {first} is slow or has failed with `{command}`.")

@@ -17,12 +17,9 @@ from swarm import api
 from swarm.client.connection import Connection, retry_on_conflict
 from swarm.client.contexts import DEFAULT, choose_name, find_managers, save_token
 from swarm.client.endpoints import Endpoint, parse_endpoints
-from swarm.client.errors import SwarmError, UnsupportedError
-from swarm.client.features import check_data_kept, check_features
+from swarm.client.errors import SwarmError
 from swarm.model.acting import claimed_name
-from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import HANG_TIMEOUT_S, REPOSITORY_WORK_S_MAX
-from swarm.model.messages import copy_with
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
@@ -113,9 +110,6 @@ class Client(Connection):
         client._on_token_update = adopt_token
         return client
 
-    def _check_request(self, request: object) -> None:
-        check_features(self, request)
-
 
 class _Calls:
     def __init__(self, connection: Connection) -> None:
@@ -157,7 +151,7 @@ class SpecCollection(Collection[Item], Generic[Item, Spec]):
 
 class Configs(SpecCollection[api.Config, api.ConfigSpec]):
     def list_certificates(self) -> Sequence[api.Config]:
-        """List the certificate service's configs. A manager of 0.2.0 lists all configs."""
+        """List the certificate service's configs."""
         return self._call("ListConfigs", only_certificates=True).configs
 
 
@@ -193,17 +187,11 @@ class Services(Collection[api.ServiceView]):
         """Start a run of a scheduled job, without waiting. `replace` stops one that still works."""
         return self._call("RunService", reference=reference, replace=replace).service
 
-    def remove(
-        self, reference: str, *, check_index: int | None = None, keeps_data: bool = True
-    ) -> Sequence[str]:
+    def remove(self, reference: str, *, check_index: int | None = None) -> Sequence[str]:
         """Remove a service, unless its spec changed after the store version `check_index`.
 
-        Return the warnings about the data that it leaves. Without `keeps_data`, nodes of an older
-        version may delete its anonymous volumes.
+        Return the warnings about the data that it leaves.
         """
-        if keeps_data:
-            request = api.RemoveServiceRequest(reference=reference)
-            check_data_kept(self._connection, api.PlannedChange(remove_service=request))
         return self._call("RemoveService", reference=reference, check_index=check_index).warnings
 
     def promote(self, reference: str) -> None:
@@ -397,8 +385,6 @@ class Containers(_Calls):
 
 class Stacks(_Calls):
     def deploy(self, request: api.DeployStackRequest) -> api.DeployStackResponse:
-        if request.prune:
-            check_data_kept(self._connection, api.PlannedChange(deploy_stack=request))
         return self._connection.call(lambda s: s.control.DeployStack, request)
 
     def history(self, name: str) -> Sequence[api.ReleaseView]:
@@ -408,7 +394,6 @@ class Stacks(_Calls):
 
     def rollback(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
         """Return a stack to an earlier release, without waiting for its tasks."""
-        check_data_kept(self._connection, api.PlannedChange(rollback_stack=request))
         return self._connection.call(lambda s: s.control.RollbackStack, request)
 
     def promote(self, name: str) -> api.EndCanariesResponse:
@@ -421,11 +406,8 @@ class Stacks(_Calls):
         request = api.EndCanariesRequest(stack=name)
         return Cluster(self._connection).end_canaries(request)
 
-    def remove(self, name: str, *, keeps_data: bool = True) -> api.RemoveStackResponse:
-        """Remove a stack. See `Services.remove` for `keeps_data`."""
+    def remove(self, name: str) -> api.RemoveStackResponse:
         request = api.RemoveStackRequest(name=name)
-        if keeps_data:
-            check_data_kept(self._connection, request)
         return self._connection.call(lambda s: s.control.RemoveStack, request)
 
 
@@ -567,9 +549,7 @@ class BackupTargets(_Calls):
     def list_coverage(self) -> Sequence[api.Coverage]:
         """Return whether each volume, each folder and the cluster's state has a recent backup."""
         request = api.ListCoverageRequest()
-        with suppress(UnsupportedError):  # A manager of 0.2.0 judges no backups.
-            return self._connection.call(lambda s: s.control.ListCoverage, request).coverage
-        return ()
+        return self._connection.call(lambda s: s.control.ListCoverage, request).coverage
 
 
 class Transfers(_Calls):
@@ -581,8 +561,7 @@ class Transfers(_Calls):
 
     def create_set(self, request: api.CreateTransferRequest) -> Sequence[api.TransferView]:
         """Start the backup or restore of a stack, and return one transfer for each part."""
-        answer = self._request(request)
-        return answer.parts or [answer.transfer]  # A manager of 0.2.0 sends no parts.
+        return self._request(request).parts
 
     def _request(self, request: api.CreateTransferRequest) -> api.CreateTransferResponse:
         work_s = REPOSITORY_WORK_S_MAX if request.kind == api.TRANSFER_KIND_RESTORE else 0.0
@@ -634,8 +613,6 @@ class Cluster(_Calls):
 
     def end_canaries(self, request: api.EndCanariesRequest) -> api.EndCanariesResponse:
         """Promote or abort like the methods of `services` and `stacks`, with all options."""
-        if request.stack and not request.promote:
-            check_data_kept(self._connection, api.PlannedChange(end_canaries=request))
         return self._connection.call(lambda s: s.control.EndCanaries, request)
 
     def explain(self, request: api.ExplainRequest) -> api.ExplainResponse:
@@ -643,7 +620,6 @@ class Cluster(_Calls):
 
     def drill(self, request: api.DrillRequest) -> Iterator[api.DrillResponse]:
         """Yield an overview, and then what each loss of nodes would break."""
-        request = copy_with(request, feature_level=FEATURE_LEVEL)
         return self._connection.follow(lambda s: s.control.Drill, request, resume=False)
 
     def watch_problems(self, *, with_drill: bool = False) -> Iterator[api.WatchProblemsResponse]:

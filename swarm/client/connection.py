@@ -184,7 +184,6 @@ class Connection:
         Write requests get a request ID if they have none. `work_s` is added to each attempt, for a
         call that keeps a manager busy. Raise SwarmError if the call is rejected or times out.
         """
-        self._check_request(request)
         changes = hasattr(request, "request_id")
         sent: Any = request
         if changes and not sent.request_id:
@@ -197,9 +196,6 @@ class Connection:
 
         deadline_s = deadline_s or self._deadline_s
         return self._call_with_retries(attempt, deadline_s, changes=changes, work_s=work_s)
-
-    def _check_request(self, request: object) -> None:
-        """Raise SwarmError if a request must not be sent. Subclasses override this."""
 
     def exchange(
         self,

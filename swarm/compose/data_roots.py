@@ -184,7 +184,7 @@ class DataRoots:
         return volume
 
     def _find_on_node(self, path: str) -> NodePath | None:
-        """Return the node's folder if a service has written to it, as all did with 0.2.0."""
+        """Return the node's folder if a service has written to it."""
         deployed = {
             (spec.annotations.name, clean_path(mount.target)): mount.source
             for spec in self._cluster.services
@@ -196,8 +196,7 @@ class DataRoots:
                 return NodePath(path if self._keeps_binds else source)
         is_recorded = any(record.name == path for record in self._cluster.folders)
         if is_recorded and path in self._stack.relative_paths:
-            # A node of 0.2.0 has created a folder in the place of each file that it lacked.
-            return None if self._disk.read_status(path).is_file else NodePath(path)
+            return NodePath(path)
         return None
 
     def _list_writers(self, path: str) -> Iterator[tuple[str, str]]:

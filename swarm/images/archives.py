@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import lzma
 import posixpath
 import tarfile
@@ -95,16 +94,6 @@ def read_file(tar: tarfile.TarFile, name: str, bytes_max: int) -> bytes | None:
     if content is not None and len(content) > bytes_max:
         raise UnusableArchive(f"{name} is larger than {bytes_max} bytes")
     return content
-
-
-def add_file(tar: tarfile.TarFile, name: str, content: bytes) -> None:
-    """Append a file to the archive.
-
-    On extraction, this file overwrites any earlier entry with the same name.
-    """
-    info = tarfile.TarInfo(name)
-    info.size, info.mode = len(content), 0o644
-    tar.addfile(info, io.BytesIO(content))
 
 
 def _check_member(member: tarfile.TarInfo, folder: Path) -> None:

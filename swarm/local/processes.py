@@ -16,6 +16,8 @@ from pathlib import Path
 
 from swarm.local.errors import LocalError
 from swarm.local.record import LOCALHOST_LOCK, LocalCluster, LocalNode
+from swarm.node.errors import StateFormatError
+from swarm.node.state_format import check_format
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import (
     ProcessId,
@@ -45,9 +47,13 @@ _children: dict[Path, _Child] = {}
 
 
 def start(node: LocalNode, cluster: LocalCluster) -> None:
-    """Start a node's daemon in the background. Raise LocalError if it is already running."""
+    """Start a node's daemon in the background. Raise LocalError if it runs already or can't run."""
     if find_daemon(node) is not None:
         raise LocalError(f"{node.name} runs already")
+    try:
+        check_format(node.state_dir)  # The log and the socket are in that folder too.
+    except StateFormatError as error:
+        raise LocalError(str(error)) from None
     node.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     node.socket.unlink(missing_ok=True)  # A killed daemon leaves a stale socket behind.
     with node.log.open("ab") as log:

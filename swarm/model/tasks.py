@@ -4,7 +4,6 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.reasons import cause_of
 
 # If a replica fails more often in a row, its service is the likelier cause. Its image may be too
 # large for every node.
@@ -130,4 +129,4 @@ def has_exited(task: api.Task) -> bool:
     """Return True if the task's program was started and has ended with an exit code."""
     # A program that fails to start also gets an exit code, such as 127.
     status = task.status
-    return status.container.HasField("exit_code") and cause_of(status) != api.TASK_CAUSE_START
+    return status.container.HasField("exit_code") and status.cause != api.TASK_CAUSE_START

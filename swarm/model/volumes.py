@@ -68,7 +68,7 @@ def anonymous_name(service_id: str, replica: str, target: str) -> str:
 
 
 def belongs_at(volume: api.VolumeRecord | api.TaskVolume, replica: int | str, target: str) -> bool:
-    """Return True if an anonymous volume has this path. For one of 0.2.0, only its name tells."""
+    """Return True if an anonymous volume has this path. Without a stored path, its name tells."""
     if volume.target:
         return volume.target == clean_path(target)
     return volume.name == anonymous_name(volume.service_id, str(replica or ""), target)

@@ -14,6 +14,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -25,10 +26,11 @@ from swarm.model.networks import agent_port
 from swarm.model.runtimes import AUTOMATIC_DRIVERS
 from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
-from swarm.node.errors import AddressError, ListenError
+from swarm.node.errors import AddressError, ListenError, StateFormatError
 from swarm.node.listeners import check_ports_free, listen_on
 from swarm.node.runc_escapes import warn_of_escapes
 from swarm.node.state import StateFolder
+from swarm.node.state_format import check_format
 from swarm.worker.builds.sandbox import list_missing_programs
 from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
@@ -83,6 +85,12 @@ def _count_text(number: int, noun: str) -> str:
 
 
 def run_checks(config: NodeConfig) -> Iterator[Finding]:
+    try:
+        with suppress(PermissionError):  # The check of the disk reports this.
+            check_format(config.state_dir)
+    except StateFormatError as error:
+        yield _problem("state", str(error))
+        return  # The other checks would write to the state folder.
     yield _check_user()
     yield from _check_kernel()
     yield _check_cgroups()

@@ -23,7 +23,6 @@ from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError
-from swarm.model.features import FEATURE_LEVEL
 from swarm.model.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
 from swarm.model.rejections import NOT_IN_A_SWARM, ON_A_WORKER
 from swarm.node import restoring
@@ -147,7 +146,6 @@ class DaemonApi(DaemonServicer):
             error=identity.problem,
             pid=os.getpid(),
             insecure_registries=identity.config.insecure_registry,
-            feature_level=FEATURE_LEVEL,
         )
         if not identity.exists:
             return info

@@ -24,5 +24,9 @@ class StateError(NodeError):
     """The state folder is unusable. The message says how to recover."""
 
 
+class StateFormatError(StateError):
+    """Another version has written the state folder, so starting again wouldn't help."""
+
+
 DISK_ERRORS = (CorruptFileError, FatalDiskError, NoSpaceError, OSError)
 EXPECTED_ERRORS = (NodeError, SecurityError, *DISK_ERRORS)

@@ -27,7 +27,8 @@ from swarm.model.runtimes import RUNTIME_HELP
 from swarm.node import config as settings
 from swarm.node.agent_process import Stop
 from swarm.node.config import ConfigError, NodeConfig, reload_config
-from swarm.node.errors import EXPECTED_ERRORS, StateError
+from swarm.node.errors import EXPECTED_ERRORS, StateError, StateFormatError
+from swarm.node.state_format import check_format, record_format
 from swarm.node.systemd import Supervisor, is_machine_stopping
 from swarm.version import VERSION
 
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _EXIT_USAGE = 125
-"""The exit code for an unknown or invalid setting, the same as in swarmctl."""
+"""The exit code for a wrong setting or state folder. systemd doesn't restart swarmd after it."""
 
 GRPC_SETTINGS = {
     # Hide gRPC's internal log messages, except for errors that explain a crash.
@@ -163,7 +164,9 @@ def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
     supervisor = Supervisor(os.environ)
     try:
         lock = _lock_state_dir(config.state_dir)
-    except (StateError, OSError) as error:
+    except StateFormatError as error:
+        sys.exit(_print_error(str(error), _EXIT_USAGE))
+    except EXPECTED_ERRORS as error:
         sys.exit(_print_error(_error_text(error)))
     logging.basicConfig(
         level=config.log_level.upper(),
@@ -296,10 +299,12 @@ def _error_text(error: Exception) -> str:
 
 def _lock_state_dir(folder: Path) -> Any:
     """Lock the state folder against other daemons, or raise StateError."""
+    check_format(folder)
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except FileExistsError:
         raise StateError(f"{folder} is not a folder. Choose another with --state-dir.") from None
+    record_format(folder)
     handle = (folder / "lock").open("a")
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)

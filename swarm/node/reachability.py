@@ -12,9 +12,6 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-import grpc
-import grpc.aio
-
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinStub
 from swarm.host.background import Background
@@ -22,6 +19,7 @@ from swarm.host.sockets.connection_limit import ConnectionLimit
 from swarm.host.sockets.listener import Listener, bind, choose_family
 from swarm.manager.probes import payload_of
 from swarm.model import limits
+from swarm.model.features import FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE
 from swarm.model.networks import agent_port, join_host_port, partition_host_port
 from swarm.node.addresses import Addresses, is_local_address
 from swarm.node.errors import JoinError
@@ -45,17 +43,17 @@ class Candidate:
 async def check_reachability(candidate: Candidate, target: str, root: bytes, token: str) -> None:
     """Test both directions between this node and the manager whose join port is at `target`.
 
-    Raise Unreachable if the manager's address is at fault, and JoinError if this node's is.
+    Raise Unreachable if the manager's address is at fault, and JoinError if this node's is or
+    if the cluster is too old.
     """
-    try:
-        async with join_channel(target, root, CHANNEL_OPTIONS) as channel:
-            manager = await JoinStub(channel).PrepareJoin(
-                api.PrepareJoinRequest(token=token), timeout=limits.JOIN_CALL_S
-            )
-    except grpc.aio.AioRpcError as error:
-        if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # The manager runs release 0.2.0.
-            return
-        raise
+    async with join_channel(target, root, CHANNEL_OPTIONS) as channel:
+        manager = await JoinStub(channel).PrepareJoin(
+            api.PrepareJoinRequest(token=token), timeout=limits.JOIN_CALL_S
+        )
+    if manager.feature_level < FEATURE_LEVEL_MIN:
+        raise JoinError(
+            f"The cluster runs an older release, which this node can't join. {OLDER_RELEASE_ADVICE}"
+        )
     await asyncio.to_thread(_check_manager, manager, partition_host_port(target)[0], root)
     async with AsyncExitStack() as stack:
         inbox = _Inbox(stack)

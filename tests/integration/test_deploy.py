@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm.model.features import OLDER_RELEASE_ADVICE
 from swarm.model.host_access import KINDS
 from tests.support.needs import find_program, needs
 from tests.support.paths import ROOT
@@ -130,6 +131,23 @@ def test_install_checks_allow_before_anything_else(tmp_path: Path) -> None:
 
     assert all(map(is_accepted, ["all", ", ".join(KINDS)]))
     assert not any(map(is_accepted, ["device", "all devices", 'all"', "all,\nx"]))
+
+
+@pytest.mark.parametrize(
+    ("settings", "folder"), [("", "var/lib/swarm"), ('state-dir = "/srv/swarm"', "srv/swarm")]
+)
+def test_install_over_older_state_changes_nothing(
+    tmp_path: Path, settings: str, folder: str
+) -> None:
+    for name, text in (("etc/swarm/swarmd.toml", settings), (f"{folder}/node.json", "{}")):
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(text)
+    before = contents(tmp_path)
+    install = (ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV)
+    done = subprocess.run(install, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert OLDER_RELEASE_ADVICE in done.stderr
+    assert contents(tmp_path) == before
 
 
 def test_unpacked_release_uses_the_wheel_next_to_it(tmp_path: Path) -> None:

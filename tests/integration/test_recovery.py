@@ -147,7 +147,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     secret = passphrase_file(daemons.folder)
     backup = daemons.folder / "swarm.backup"
     by = follower_of([manager, follower])
-    said = swarmctl(by, "cluster", "backup", "--passphrase-file", secret, str(backup))
+    said = swarmctl(by, "cluster", "backup", "--password-file", secret, str(backup))
     assert str(backup) in said
     assert backup.stat().st_mode & 0o777 == 0o600
     content = backup.read_bytes()
@@ -155,7 +155,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     assert b"SWMTKN" not in content
     assert not list(daemons.folder.glob(".*.tmp"))
     assert "Use at least 12" in swarmctl(
-        by, "cluster", "backup", "--passphrase-file", passphrase_file(daemons.folder, "short"),
+        by, "cluster", "backup", "--password-file", passphrase_file(daemons.folder, "short"),
         str(backup), fails=True,
     )  # fmt: skip
     assert backup.read_bytes() == content
@@ -173,7 +173,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     restored.start()
     wrong = passphrase_file(daemons.folder, PASSPHRASE + "!")
     assert "password is wrong" in swarmctl(
-        restored, "cluster", "restore", "--passphrase-file", wrong, str(backup), fails=True
+        restored, "cluster", "restore", "--password-file", wrong, str(backup), fails=True
     )
     damaged = daemons.folder / "damaged"
     damages = {
@@ -186,13 +186,13 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     for data, word in damages.items():
         damaged.write_bytes(data)
         said = swarmctl(
-            restored, "cluster", "restore", "--passphrase-file", secret, str(damaged), fails=True
+            restored, "cluster", "restore", "--password-file", secret, str(damaged), fails=True
         )
         assert word in said
         assert restored.info().state == api.LOCAL_NODE_STATE_INACTIVE
         assert not (restored.state_dir / "raft").exists()
 
-    said = swarmctl(restored, "cluster", "restore", "--passphrase-file", secret, str(backup))
+    said = swarmctl(restored, "cluster", "restore", "--password-file", secret, str(backup))
 
     assert "1 services" in said
     assert "(anna)" in said
@@ -227,7 +227,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
 @pytest.fixture
 def backup_words(tmp_path: Path) -> list[str]:
     """Return the words of swarmctl that back up a cluster, without the target."""
-    return ["cluster", "backup", "--passphrase-file", passphrase_file(tmp_path)]
+    return ["cluster", "backup", "--password-file", passphrase_file(tmp_path)]
 
 
 def test_backup_goes_to_stdout_or_says_why_it_fails(

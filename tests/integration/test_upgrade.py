@@ -26,32 +26,41 @@ from tests.support.upgrades.kept import (
     start_swarmd,
     unpack,
 )
+from tests.support.upgrades.write import write_data
 from tests.support.waiting import until
 
 pytestmark = [
     needs(*TRANSFERS),
-    pytest.mark.parametrize("version", VERSIONS),
     # The worker has the same id in all tests, and so the same cgroups.
     pytest.mark.xdist_group("upgrade"),
 ]
 
 
-def test_protos_keep_every_field_and_call(version: str) -> None:
-    released = (KEPT / version / "messages.txt").read_text().splitlines()
+@pytest.fixture(scope="module", params=VERSIONS or ["checkout"])
+def kept(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a release's data. Until the first release has kept any, this checkout writes some."""
+    if VERSIONS:
+        return KEPT / request.param
+    write_data(folder := tmp_path_factory.mktemp("kept"))
+    return folder
+
+
+def test_protos_keep_every_field_and_call(kept: Path) -> None:
+    released = (kept / "messages.txt").read_text().splitlines()
     assert set(released) - set(describe_protos()) == set()
 
 
-def test_every_stored_object_is_read_unchanged(version: str, tmp_path: Path) -> None:
-    unpack(version, tmp_path)
+def test_every_stored_object_is_read_unchanged(kept: Path, tmp_path: Path) -> None:
+    unpack(kept, tmp_path)
     assert read_rows(tmp_path) == json.loads((tmp_path / "rows.json").read_text())
 
 
 @pytest.fixture
-def manager(version: str) -> Iterator[Machine]:
+def manager(kept: Path) -> Iterator[Machine]:
     """Yield the machine n1 with the kept files in /root. The worker n2 runs on its kept state."""
     with closing(installed_machines(["n1", "n2"])) as machines:
         n1, n2 = machines.all.values()
-        unpack(version, n1.path("/root"))
+        unpack(kept, n1.path("/root"))
         subprocess.run(["cp", "-a", f"{n1.path('/root/n2')}/.", n2.state], check=True)
         with check_new_logs({one.name: one.path(LOG) for one in (n1, n2)}):
             start_swarmd(n2)
@@ -68,7 +77,7 @@ def test_nodes_start_from_their_state_folders(manager: Machine) -> None:
 
 def test_backups_restore_the_cluster_and_its_volume(manager: Machine) -> None:
     start_swarmd(manager)
-    restore = "swarmctl cluster restore --advertise-addr eth0 --passphrase-file passphrase"
+    restore = "swarmctl cluster restore --advertise-addr eth0 --password-file passphrase"
     run_script(manager, f"{restore} --volumes swarm.backup")
     check_shop(manager)
 

@@ -10,10 +10,11 @@ from unittest.mock import patch
 import pytest
 
 from swarm import api
+from swarm.manager.core.store import snapshot
 from swarm.manager.core.validate import networks, service
 from swarm.manager.core.validate.transfers import new_move
 from swarm.model.containers import new_container_spec
-from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
+from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.model.networks import NONE
 from swarm.model.scale import Scale
@@ -359,7 +360,7 @@ def upgrade_while_worker_is_down(cluster: CheckedCluster, _user: Client) -> Step
     yield 3.0
     assert {host.store.cluster().feature_level for host in cluster.managers()} == {FEATURE_LEVEL}
     assert late.agent.connected
-    install(late, FEATURE_LEVEL_MIN)
+    install(late, FEATURE_LEVEL - 1)
     yield 3.0
     assert not late.agent.connected
 
@@ -403,7 +404,7 @@ def run_script(script: Script) -> None:
     scenario = Scenario(seed=0, workloads=frozenset({"networks"}), task_history_limit=1)
     scenario.scale = Scale(deletions_kept_s=0.5, scored_nodes=1)
     if script is upgrade_while_worker_is_down:
-        scenario.feature_level = FEATURE_LEVEL_MIN
+        scenario.feature_level = FEATURE_LEVEL - 1
     cluster = CheckedCluster(scenario, Trace())
     cluster.start_machines()
     cluster.loop.run_until(3.0)
@@ -415,7 +416,8 @@ def run_script(script: Script) -> None:
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_script_violates_nothing(script: Script) -> None:
+def test_script_violates_nothing(script: Script, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot, "FEATURE_LEVEL_MIN", FEATURE_LEVEL - 1)  # for the upgrade
     run_script(script)
 
 

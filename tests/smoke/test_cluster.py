@@ -66,7 +66,7 @@ def test_backup_brings_a_service_to_a_new_node(
 ) -> None:
     cluster.do("service", "create", "--detach", "--name=web", "--replicas=0", "swarm/demo")
     (tmp_path / "passphrase").write_text("correct horse battery")
-    backup = (f"--passphrase-file={tmp_path}/passphrase", f"{tmp_path}/backup")
+    backup = (f"--password-file={tmp_path}/passphrase", f"{tmp_path}/backup")
     cluster.do("cluster", "backup", *backup)
 
     new_node = ("--host", f"unix://{daemons.new().start().socket}")

@@ -44,8 +44,6 @@ class Daemon:
         self.socket = folder / f"{name}.sock"
         self.docker_socket = docker_socket_of(self.socket)
         self.log_path = folder / f"{name}.log"
-        # swarmd runs from this source tree, if it is set.
-        self.source: Path | None = None
         self.process: subprocess.Popen[bytes] | None = None
         self._channel: grpc.Channel | None = None
 
@@ -66,8 +64,6 @@ class Daemon:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                cwd=self.source,
-                env=os.environ | {"PYTHONPATH": str(self.source)} if self.source else None,
             )
         return self.process
 

@@ -34,7 +34,7 @@ class DataCluster(SmallCluster):
         super().__init__()
         # Maps a node's id and a volume's name to the rows in that volume.
         self.disks: dict[tuple[str, str], list[str]] = {}
-        # If False, the workers report what those of 0.2.0 did.
+        # If False, the workers report no paths, which the managers treat like invalid ones.
         self.reports_targets = True
         self.add_node("a")
         self.add_node("b")

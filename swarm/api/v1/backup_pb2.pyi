@@ -90,9 +90,7 @@ class BackupTarget(_message.Message):
     node_id: _builtins.str
     """The node of a "node:" location. It stores the repositories in a folder with the target's name."""
     is_default: _builtins.bool
-    """The default target gets the cluster's state, and all volumes that no label sends elsewhere. The
-    field is unset in a target of 0.2.0 until a user has decided.
-    """
+    """The default target gets the cluster's state, and all volumes that no label sends elsewhere."""
     schedule: _builtins.str
     """These replace the defaults of the labels swarm.backup.schedule and swarm.backup.keep, if set."""
     keep: _builtins.str
@@ -115,18 +113,16 @@ class BackupTarget(_message.Message):
         location: _builtins.str = ...,
         node_id: _builtins.str = ...,
         secrets: Global___TargetSecrets | None = ...,
-        is_default: _builtins.bool | None = ...,
+        is_default: _builtins.bool = ...,
         schedule: _builtins.str = ...,
         keep: _builtins.str = ...,
         state_backup: Global___BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "is_default", b"is_default", "meta", b"meta", "secrets", b"secrets", "state_backup", b"state_backup"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "secrets", b"secrets", "state_backup", b"state_backup"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_default", b"_is_default", "id", b"id", "is_default", b"is_default", "keep", b"keep", "location", b"location", "meta", b"meta", "name", b"name", "node_id", b"node_id", "schedule", b"schedule", "secrets", b"secrets", "state_backup", b"state_backup"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "is_default", b"is_default", "keep", b"keep", "location", b"location", "meta", b"meta", "name", b"name", "node_id", b"node_id", "schedule", b"schedule", "secrets", b"secrets", "state_backup", b"state_backup"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__is_default: _TypeAlias = _typing.Literal["is_default"]  # noqa: Y015
-    _WhichOneofArgType__is_default: _TypeAlias = _typing.Literal["_is_default", b"_is_default"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_default) -> _WhichOneofReturnType__is_default | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupTarget: _TypeAlias = BackupTarget  # noqa: Y015
 

@@ -2026,7 +2026,7 @@ class ListConfigsRequest(_message.Message):
 
     ONLY_CERTIFICATES_FIELD_NUMBER: _builtins.int
     only_certificates: _builtins.bool
-    """List only the configs with the label swarm.certificate. Managers of 0.2.0 list all."""
+    """List only the configs with the label swarm.certificate."""
     def __init__(
         self,
         *,

@@ -446,7 +446,6 @@ class InfoResponse(_message.Message):
     RAFT_ID_FIELD_NUMBER: _builtins.int
     PID_FIELD_NUMBER: _builtins.int
     INSECURE_REGISTRIES_FIELD_NUMBER: _builtins.int
-    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     state: Global___LocalNodeState.ValueType
     node_id: _builtins.str
     cluster_id: _builtins.str
@@ -462,8 +461,6 @@ class InfoResponse(_message.Message):
     leader_raft_id: _builtins.int
     raft_id: _builtins.int
     pid: _builtins.int
-    feature_level: _builtins.int
-    """See EngineDescription."""
     @_builtins.property
     def manager_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -489,11 +486,10 @@ class InfoResponse(_message.Message):
         raft_id: _builtins.int = ...,
         pid: _builtins.int = ...,
         insecure_registries: _abc.Iterable[_builtins.str] | None = ...,
-        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "feature_level", b"feature_level", "hostname", b"hostname", "insecure_registries", b"insecure_registries", "leader_raft_id", b"leader_raft_id", "manager_addresses", b"manager_addresses", "node_address", b"node_address", "node_id", b"node_id", "pid", b"pid", "raft_id", b"raft_id", "role", b"role", "runtime", b"runtime", "runtime_reason", b"runtime_reason", "state", b"state", "state_dir", b"state_dir", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "hostname", b"hostname", "insecure_registries", b"insecure_registries", "leader_raft_id", b"leader_raft_id", "manager_addresses", b"manager_addresses", "node_address", b"node_address", "node_id", b"node_id", "pid", b"pid", "raft_id", b"raft_id", "role", b"role", "runtime", b"runtime", "runtime_reason", b"runtime_reason", "state", b"state", "state_dir", b"state_dir", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

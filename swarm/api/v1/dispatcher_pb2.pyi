@@ -552,7 +552,6 @@ class Assignments(_message.Message):
     REMOVED_SECRET_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_CONFIG_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_LOGIN_IDS_FIELD_NUMBER: _builtins.int
-    REMOVED_SERVICE_IDS_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
     VOLUME_STEPS_FIELD_NUMBER: _builtins.int
     VOLUME_MARKS_FIELD_NUMBER: _builtins.int
@@ -588,10 +587,6 @@ class Assignments(_message.Message):
         """Ids of the services whose registry credentials the node no longer needs."""
 
     @_builtins.property
-    def removed_service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """With this, 0.2.0 had the anonymous volumes of removed services deleted. Agents now ignore it."""
-
-    @_builtins.property
     def volume_steps(self) -> _transfer_pb2.VolumeSteps:
         """Set if the node's steps have changed, or if `complete` is."""
 
@@ -613,14 +608,13 @@ class Assignments(_message.Message):
         removed_secret_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_config_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_login_ids: _abc.Iterable[_builtins.str] | None = ...,
-        removed_service_ids: _abc.Iterable[_builtins.str] | None = ...,
         data_path_port: _builtins.int = ...,
         volume_steps: _transfer_pb2.VolumeSteps | None = ...,
         volume_marks: _node_pb2.VolumeMarks | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes", "volume_marks", b"volume_marks", "volume_steps", b"volume_steps"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "late_task_ids", b"late_task_ids", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "routes", b"routes", "store_version", b"store_version", "tasks", b"tasks", "volume_marks", b"volume_marks", "volume_steps", b"volume_steps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "late_task_ids", b"late_task_ids", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "routes", b"routes", "store_version", b"store_version", "tasks", b"tasks", "volume_marks", b"volume_marks", "volume_steps", b"volume_steps"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -55,11 +55,8 @@ class DrillRequest(_message.Message):
 
     BY_FIELD_NUMBER: _builtins.int
     LOSE_FIELD_NUMBER: _builtins.int
-    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     by: _builtins.str
     """A label such as "node.labels.zone". Nodes with the same value are lost together."""
-    feature_level: _builtins.int
-    """The client's feature level. It gets only the results that it knows."""
     @_builtins.property
     def lose(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes of a single loss."""
@@ -69,11 +66,10 @@ class DrillRequest(_message.Message):
         *,
         by: _builtins.str = ...,
         lose: _abc.Iterable[_builtins.str] | None = ...,
-        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "feature_level", b"feature_level", "lose", b"lose"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "lose", b"lose"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -142,7 +142,7 @@ class Image(_message.Message):
     who: _builtins.str
     """The user who added the image."""
     user_id: _builtins.str
-    """That user's id, or empty if the caller wasn't a user. Images of release 0.2.0 leave it unset."""
+    """That user's id, or empty if the caller wasn't a user."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -192,20 +192,18 @@ class Image(_message.Message):
         os: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         who: _builtins.str = ...,
-        user_id: _builtins.str | None = ...,
+        user_id: _builtins.str = ...,
         keeper_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
         registry_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         build_digests: _abc.Iterable[_builtins.str] | None = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_user_id", b"_user_id", "meta", b"meta", "quarantine", b"quarantine", "user_id", b"user_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quarantine", b"quarantine"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_user_id", b"_user_id", "architecture", b"architecture", "blobs", b"blobs", "build_digests", b"build_digests", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "user_id", b"user_id", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "build_digests", b"build_digests", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "user_id", b"user_id", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__user_id: _TypeAlias = _typing.Literal["user_id"]  # noqa: Y015
-    _WhichOneofArgType__user_id: _TypeAlias = _typing.Literal["_user_id", b"_user_id"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__user_id) -> _WhichOneofReturnType__user_id | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Image: _TypeAlias = Image  # noqa: Y015
 

@@ -26,7 +26,7 @@ from swarm.api.v1 import dispatcher_pb2 as swarm_dot_api_dot_v1_dot_dispatcher__
 from swarm.api.v1 import node_pb2 as swarm_dot_api_dot_v1_dot_node__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/join.proto\x12\x0cswarm.api.v1\x1a\x1dswarm/api/v1/dispatcher.proto\x1a\x17swarm/api/v1/node.proto\"\x18\n\x16RootCertificateRequest\"2\n\x17RootCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\"\xc6\x01\n\x12JoinClusterRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x02 \x01(\x0c\x12\x32\n\x0b\x64\x65scription\x18\x03 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12\x34\n\x0c\x61vailability\x18\x04 \x01(\x0e\x32\x1e.swarm.api.v1.NodeAvailability\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x15\n\rcannot_manage\x18\x06 \x01(\t\"\xe2\x01\n\x13JoinClusterResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12$\n\x04role\x18\x03 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x04 \x01(\x0c\x12\x1c\n\x14root_certificate_pem\x18\x05 \x01(\x0c\x12\x19\n\x10\x66ormer_roots_pem\x18\xf0\x01 \x01(\x0c\x12.\n\x08managers\x18\x06 \x03(\x0b\x32\x1c.swarm.api.v1.ManagerAddress\"#\n\x12PrepareJoinRequest\x12\r\n\x05token\x18\x01 \x01(\t\"\xa5\x01\n\x13PrepareJoinResponse\x12$\n\x04role\x18\x01 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x13\n\x0b\x63\x61ller_host\x18\x02 \x01(\t\x12\x10\n\x08hostname\x18\x03 \x01(\t\x12\x16\n\x0e\x61\x64vertise_host\x18\x04 \x01(\t\x12\x11\n\tnode_port\x18\x05 \x01(\r\x12\x16\n\x0e\x64\x61ta_path_port\x18\x06 \x01(\r\"F\n\tJoinProbe\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x0e\n\x06is_udp\x18\x03 \x01(\x08\x12\r\n\x05nonce\x18\x04 \x01(\x0c\"K\n\x11SendProbesRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\'\n\x06probes\x18\x02 \x03(\x0b\x32\x17.swarm.api.v1.JoinProbe\"\x14\n\x12SendProbesResponse\"*\n\x17RenewCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"\x92\x01\n\x18RenewCertificateResponse\x12$\n\x04role\x18\x01 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x02 \x01(\x0c\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\x12\x19\n\x10\x66ormer_roots_pem\x18\xf0\x01 \x01(\x0c\x32\xc5\x03\n\x04Join\x12\x61\n\x12GetRootCertificate\x12$.swarm.api.v1.RootCertificateRequest\x1a%.swarm.api.v1.RootCertificateResponse\x12R\n\x0bPrepareJoin\x12 .swarm.api.v1.PrepareJoinRequest\x1a!.swarm.api.v1.PrepareJoinResponse\x12O\n\nSendProbes\x12\x1f.swarm.api.v1.SendProbesRequest\x1a .swarm.api.v1.SendProbesResponse\x12R\n\x0bJoinCluster\x12 .swarm.api.v1.JoinClusterRequest\x1a!.swarm.api.v1.JoinClusterResponse\x12\x61\n\x10RenewCertificate\x12%.swarm.api.v1.RenewCertificateRequest\x1a&.swarm.api.v1.RenewCertificateResponse2q\n\x0c\x43\x65rtificates\x12\x61\n\x10RenewCertificate\x12%.swarm.api.v1.RenewCertificateRequest\x1a&.swarm.api.v1.RenewCertificateResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/join.proto\x12\x0cswarm.api.v1\x1a\x1dswarm/api/v1/dispatcher.proto\x1a\x17swarm/api/v1/node.proto\"\x18\n\x16RootCertificateRequest\"2\n\x17RootCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\"\xc6\x01\n\x12JoinClusterRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x02 \x01(\x0c\x12\x32\n\x0b\x64\x65scription\x18\x03 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12\x34\n\x0c\x61vailability\x18\x04 \x01(\x0e\x32\x1e.swarm.api.v1.NodeAvailability\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x15\n\rcannot_manage\x18\x06 \x01(\t\"\xe2\x01\n\x13JoinClusterResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12$\n\x04role\x18\x03 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x04 \x01(\x0c\x12\x1c\n\x14root_certificate_pem\x18\x05 \x01(\x0c\x12\x19\n\x10\x66ormer_roots_pem\x18\xf0\x01 \x01(\x0c\x12.\n\x08managers\x18\x06 \x03(\x0b\x32\x1c.swarm.api.v1.ManagerAddress\"#\n\x12PrepareJoinRequest\x12\r\n\x05token\x18\x01 \x01(\t\"\xbc\x01\n\x13PrepareJoinResponse\x12$\n\x04role\x18\x01 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x13\n\x0b\x63\x61ller_host\x18\x02 \x01(\t\x12\x10\n\x08hostname\x18\x03 \x01(\t\x12\x16\n\x0e\x61\x64vertise_host\x18\x04 \x01(\t\x12\x11\n\tnode_port\x18\x05 \x01(\r\x12\x16\n\x0e\x64\x61ta_path_port\x18\x06 \x01(\r\x12\x15\n\rfeature_level\x18\x07 \x01(\x04\"F\n\tJoinProbe\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x0e\n\x06is_udp\x18\x03 \x01(\x08\x12\r\n\x05nonce\x18\x04 \x01(\x0c\"K\n\x11SendProbesRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\'\n\x06probes\x18\x02 \x03(\x0b\x32\x17.swarm.api.v1.JoinProbe\"\x14\n\x12SendProbesResponse\"*\n\x17RenewCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"\x92\x01\n\x18RenewCertificateResponse\x12$\n\x04role\x18\x01 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x02 \x01(\x0c\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\x12\x19\n\x10\x66ormer_roots_pem\x18\xf0\x01 \x01(\x0c\x32\xc5\x03\n\x04Join\x12\x61\n\x12GetRootCertificate\x12$.swarm.api.v1.RootCertificateRequest\x1a%.swarm.api.v1.RootCertificateResponse\x12R\n\x0bPrepareJoin\x12 .swarm.api.v1.PrepareJoinRequest\x1a!.swarm.api.v1.PrepareJoinResponse\x12O\n\nSendProbes\x12\x1f.swarm.api.v1.SendProbesRequest\x1a .swarm.api.v1.SendProbesResponse\x12R\n\x0bJoinCluster\x12 .swarm.api.v1.JoinClusterRequest\x1a!.swarm.api.v1.JoinClusterResponse\x12\x61\n\x10RenewCertificate\x12%.swarm.api.v1.RenewCertificateRequest\x1a&.swarm.api.v1.RenewCertificateResponse2q\n\x0c\x43\x65rtificates\x12\x61\n\x10RenewCertificate\x12%.swarm.api.v1.RenewCertificateRequest\x1a&.swarm.api.v1.RenewCertificateResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -44,19 +44,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PREPAREJOINREQUEST']._serialized_start=605
   _globals['_PREPAREJOINREQUEST']._serialized_end=640
   _globals['_PREPAREJOINRESPONSE']._serialized_start=643
-  _globals['_PREPAREJOINRESPONSE']._serialized_end=808
-  _globals['_JOINPROBE']._serialized_start=810
-  _globals['_JOINPROBE']._serialized_end=880
-  _globals['_SENDPROBESREQUEST']._serialized_start=882
-  _globals['_SENDPROBESREQUEST']._serialized_end=957
-  _globals['_SENDPROBESRESPONSE']._serialized_start=959
-  _globals['_SENDPROBESRESPONSE']._serialized_end=979
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=981
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=1023
-  _globals['_RENEWCERTIFICATERESPONSE']._serialized_start=1026
-  _globals['_RENEWCERTIFICATERESPONSE']._serialized_end=1172
-  _globals['_JOIN']._serialized_start=1175
-  _globals['_JOIN']._serialized_end=1628
-  _globals['_CERTIFICATES']._serialized_start=1630
-  _globals['_CERTIFICATES']._serialized_end=1743
+  _globals['_PREPAREJOINRESPONSE']._serialized_end=831
+  _globals['_JOINPROBE']._serialized_start=833
+  _globals['_JOINPROBE']._serialized_end=903
+  _globals['_SENDPROBESREQUEST']._serialized_start=905
+  _globals['_SENDPROBESREQUEST']._serialized_end=980
+  _globals['_SENDPROBESRESPONSE']._serialized_start=982
+  _globals['_SENDPROBESRESPONSE']._serialized_end=1002
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=1004
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=1046
+  _globals['_RENEWCERTIFICATERESPONSE']._serialized_start=1049
+  _globals['_RENEWCERTIFICATERESPONSE']._serialized_end=1195
+  _globals['_JOIN']._serialized_start=1198
+  _globals['_JOIN']._serialized_end=1651
+  _globals['_CERTIFICATES']._serialized_start=1653
+  _globals['_CERTIFICATES']._serialized_end=1766
 # @@protoc_insertion_point(module_scope)

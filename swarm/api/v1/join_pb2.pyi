@@ -166,6 +166,7 @@ class PrepareJoinResponse(_message.Message):
     ADVERTISE_HOST_FIELD_NUMBER: _builtins.int
     NODE_PORT_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     role: _node_pb2.NodeRole.ValueType
     """The role that the token gives."""
     caller_host: _builtins.str
@@ -176,6 +177,8 @@ class PrepareJoinResponse(_message.Message):
     node_port: _builtins.int
     data_path_port: _builtins.int
     """The UDP port for overlay traffic."""
+    feature_level: _builtins.int
+    """The cluster's feature level. A node doesn't join a cluster that is too old for it."""
     def __init__(
         self,
         *,
@@ -185,10 +188,11 @@ class PrepareJoinResponse(_message.Message):
         advertise_host: _builtins.str = ...,
         node_port: _builtins.int = ...,
         data_path_port: _builtins.int = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_host", b"advertise_host", "caller_host", b"caller_host", "data_path_port", b"data_path_port", "hostname", b"hostname", "node_port", b"node_port", "role", b"role"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_host", b"advertise_host", "caller_host", b"caller_host", "data_path_port", b"data_path_port", "feature_level", b"feature_level", "hostname", b"hostname", "node_port", b"node_port", "role", b"role"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

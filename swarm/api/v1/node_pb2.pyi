@@ -232,7 +232,7 @@ class EngineDescription(_message.Message):
     runtime_reason: _builtins.str
     """Explains why the preferred runtimes were not available."""
     feature_level: _builtins.int
-    """The highest feature level that the node supports. Release 0.2.0 has level 2, and reports none."""
+    """The highest feature level that the node supports."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Labels from `swarmd --label`. Constraints match them as engine.labels.*."""

@@ -70,7 +70,7 @@ class _TaskCause:
 class _TaskCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TaskCause.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     TASK_CAUSE_UNSPECIFIED: _TaskCause.ValueType  # 0
-    """The task hasn't failed, or its agent has release 0.2.0."""
+    """The task hasn't failed."""
     TASK_CAUSE_OTHER: _TaskCause.ValueType  # 1
     TASK_CAUSE_IMAGE: _TaskCause.ValueType  # 2
     """The image is missing, or lacks what the spec asks for. Another node would do no better."""
@@ -84,7 +84,7 @@ class TaskCause(_TaskCause, metaclass=_TaskCauseEnumTypeWrapper):
     """Says why a task has failed or was rejected. Programs read this, and people read `TaskStatus.err`."""
 
 TASK_CAUSE_UNSPECIFIED: TaskCause.ValueType  # 0
-"""The task hasn't failed, or its agent has release 0.2.0."""
+"""The task hasn't failed."""
 TASK_CAUSE_OTHER: TaskCause.ValueType  # 1
 TASK_CAUSE_IMAGE: TaskCause.ValueType  # 2
 """The image is missing, or lacks what the spec asks for. Another node would do no better."""

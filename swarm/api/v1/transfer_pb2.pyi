@@ -126,8 +126,7 @@ class _RepositoryUse:
 
 class _RepositoryUseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RepositoryUse.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
-    REPOSITORY_USE_ANY: _RepositoryUse.ValueType  # 0
-    """Managers of 0.2.0 send this. A missing repository is created, and `key` is added if need be."""
+    REPOSITORY_USE_UNSPECIFIED: _RepositoryUse.ValueType  # 0
     REPOSITORY_USE_BACKUP: _RepositoryUse.ValueType  # 1
     """A missing repository is created. An existing one that `key` doesn't open is refused, because
     it may be a copy of another service's repository.
@@ -139,8 +138,7 @@ class _RepositoryUseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reposit
 
 class RepositoryUse(_RepositoryUse, metaclass=_RepositoryUseEnumTypeWrapper): ...
 
-REPOSITORY_USE_ANY: RepositoryUse.ValueType  # 0
-"""Managers of 0.2.0 send this. A missing repository is created, and `key` is added if need be."""
+REPOSITORY_USE_UNSPECIFIED: RepositoryUse.ValueType  # 0
 REPOSITORY_USE_BACKUP: RepositoryUse.ValueType  # 1
 """A missing repository is created. An existing one that `key` doesn't open is refused, because
 it may be a copy of another service's repository.

@@ -345,7 +345,7 @@ class VolumeRecord(_message.Message):
     """A volume from `volume create --from` also has this, once a stack has mounted it as its own."""
     slot: _builtins.int
     target: _builtins.str
-    """The path at which an anonymous volume is mounted. Agents of 0.2.0 didn't report it."""
+    """The path at which an anonymous volume is mounted. It is empty if the path is invalid."""
     is_temporary: _builtins.bool
     """True for an anonymous volume of `run --rm`, which is deleted with its container."""
     lineage: _builtins.str

@@ -16,7 +16,7 @@ from swarm import api
 from swarm.cli.cluster.group import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import CliError, print_warnings
-from swarm.cli.framework.flags import STRING, F, docker_bool_option, list_option
+from swarm.cli.framework.flags import STRING, docker_bool_option, list_option
 from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import time_ago
@@ -27,26 +27,21 @@ from swarm.cli.volume.lost import restore_lost
 from swarm.client import Client, SwarmError
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
-from swarm.model.features import RESTORE_OPTIONS
 from swarm.model.schedules import is_scheduled
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import join_names, truncate_id
 
 _CHUNK_BYTES = 256 << 10
 no_images_flag = docker_bool_option("--no-images", help="Leave out the backup's images")
+_password_file_option = click.option(
+    "--password-file", type=STRING, help="Read the password from a file (default: ask for it)"
+)
 
 cluster = DockerGroup(
     "cluster",
     help="Back up, restore and upgrade the cluster",
     lazy=[lazy_verb("upgrade", "machines.upgrade:upgrade")],
 )
-
-
-def _password_file_option(command: F) -> F:
-    """Declare --password-file, and the name that it had in 0.2.0."""
-    help_text = "Read the password from a file (default: ask for it)"
-    command = click.option("--password-file", type=STRING, help=help_text)(command)
-    return click.option("--passphrase-file", type=STRING, hidden=True)(command)
 
 
 @cluster.command(
@@ -59,14 +54,7 @@ def _password_file_option(command: F) -> F:
 @_password_file_option
 @click.argument("file", metavar="[FILE|-]", required=False)
 @click.pass_obj
-def backup(
-    session: Session,
-    file: str | None,
-    no_images: bool,
-    password_file: str | None,
-    passphrase_file: str | None,
-) -> None:
-    password_file = password_file or passphrase_file
+def backup(session: Session, file: str | None, no_images: bool, password_file: str | None) -> None:
     if file is None:
         if no_images or password_file:
             raise CliError("--no-images and --password-file apply only to a FILE. Name one.")
@@ -195,7 +183,6 @@ def restore(
     listen_addr: str | None,
     no_images: bool,
     password_file: str | None,
-    passphrase_file: str | None,
     rehearse: bool,
     volumes: bool,
 ) -> None:
@@ -205,14 +192,11 @@ def restore(
             f"{source} is no target, so --env-file and BACKUP don't apply. To change a target's "
             "keys after the restore, run `swarmctl backup-target update`."
         )
-    has_options = location or rehearse or no_images
-    if has_options and session.client.daemon.info().feature_level < RESTORE_OPTIONS.level:
-        raise CliError(f"{RESTORE_OPTIONS.name} needs a newer swarmd. Install it on that machine.")
     with contextlib.nullcontext(io.BytesIO()) if location else _open_input(source) as file:
         settings = api.RestoreSettings(
             advertise_address=advertise_addr or "",
             listen_address=listen_addr or "",
-            passphrase=read_password(password_file or passphrase_file, "password", confirm=False),
+            passphrase=read_password(password_file, "password", confirm=False),
             location=location,
             environment=to_map(read_env_files(env_file, session.environment)),
             backup_id=backup_id,

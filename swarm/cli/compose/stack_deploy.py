@@ -181,7 +181,7 @@ def remove_stack(session: Session, name: str, *, keeps_data: bool = True) -> lis
     As in Docker, a missing stack isn't an error.
     """
     try:
-        answer = session.client.stacks.remove(name, keeps_data=keeps_data)
+        answer = session.client.stacks.remove(name)
     except NotFoundError:
         click.echo(f"Nothing found in stack: {name}", err=True)
         return []

@@ -22,7 +22,6 @@ from swarm.client.operations.service_states import (
     follow_states,
     get_existing,
 )
-from swarm.model.reasons import cause_of
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import has_exited, has_failed, runs_unhealthy, slot_key
 
@@ -208,11 +207,11 @@ class Startup:
 
 def _is_plain_exit(task: api.Task) -> bool:
     """Return True if the task's program has ended by itself, and not for being unhealthy."""
-    return has_exited(task) and cause_of(task.status) != api.TASK_CAUSE_UNHEALTHY
+    return has_exited(task) and task.status.cause != api.TASK_CAUSE_UNHEALTHY
 
 
 def _describe_failure(task: api.Task) -> str:
-    if runs_unhealthy(task) or cause_of(task.status) == api.TASK_CAUSE_UNHEALTHY:
+    if runs_unhealthy(task) or task.status.cause == api.TASK_CAUSE_UNHEALTHY:
         return "is unhealthy"
     if not has_exited(task):
         return f"can't run: {task.status.err}"

@@ -104,7 +104,7 @@ def remove_services(
     for view in services:
         if not quiet:
             click.echo(f"Removing service {view.service.name}")
-        warnings = remove_if_exists(client, view.service.id, keeps_data=keeps_data)
+        warnings = remove_if_exists(client, view.service.id)
         print_warnings(warnings if keeps_data else ())
 
 

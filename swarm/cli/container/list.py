@@ -157,7 +157,7 @@ def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool
             )
         if container.state in ("running", "dead"):
             print_warnings(stop_container(session.client, container, stop_options("SIGKILL", 0)))
-        warnings = remove_if_exists(session.client, container.service.id, keeps_data=not volumes)
+        warnings = remove_if_exists(session.client, container.service.id)
         if volumes:
             remove_anonymous_volumes(session.client, container.service, container.spec)
         else:

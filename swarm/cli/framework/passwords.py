@@ -13,7 +13,7 @@ from swarm.cli.framework.errors import CliError
 def read_password(path: str | None, noun: str, *, confirm: bool) -> str:
     """Read a password from a file, or prompt the user if `path` is None.
 
-    `noun` is the first word of the command's flag, such as "passphrase" in --passphrase-file.
+    `noun` is the first word of the command's flag, such as "password" in --password-file.
     """
     if path is None:
         if not sys.stdin.isatty():

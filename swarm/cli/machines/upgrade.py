@@ -27,7 +27,7 @@ from swarm.client import InvalidTokenError, SwarmError
 from swarm.client.contexts import find_managers
 from swarm.client.endpoints import SshAddress, parse_ssh_address, user_config_dir
 from swarm.client.machines import admission, software, upgrades
-from swarm.client.machines.machine import SSH_LABEL, Machine, Target
+from swarm.client.machines.machine import SSH_LABEL, Machine
 from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_of
 from swarm.client.tokens import cluster_id_of
 from swarm.model.units import join_names
@@ -155,7 +155,6 @@ class _Upgrade:
         if problems:
             stop_at(self._failed_logins + problems, UNCHANGED)
         print_warnings(self._failed_logins)
-        self._test_ports(chosen)
         return upgrades.sort_nodes(chosen)
 
     def _check_version(self, name: str, version: str) -> Iterator[str]:
@@ -206,12 +205,6 @@ class _Upgrade:
             return
         self._machine_by_node_id[view.node.id] = machine
         yield from admission.check_system(machine.survey)
-        [port] = admission.list_tcp_ports("worker", machine.survey.join_port)
-        # A list of nodes lacks their agents' addresses.
-        agent_address = self._client.nodes.get(view.node.id).node.description.images.address
-        is_own = agent_address.endswith(f":{port.number}")
-        if is_up(view) and port in machine.survey.used_ports and not is_own:
-            yield f"A program or a service uses {port}, which swarmd needs. Give it another port."
 
     def _needs_repair(
         self, view: api.NodeView, machine: Machine, nodes: Sequence[api.NodeView]
@@ -223,15 +216,6 @@ class _Upgrade:
     def _find_obstacles(self, nodes: Sequence[api.NodeView]) -> list[str]:
         transfers = [view.transfer for view in self._client.transfers.list()]
         return upgrades.find_obstacles(nodes, transfers if self._machine_by_node_id else ())
-
-    def _test_ports(self, nodes: Sequence[api.NodeView]) -> None:
-        """Raise CliError unless the nodes reach each other's agents at the port of this version."""
-        own: dict[Machine, list[Target]] = {}
-        for view in nodes:
-            machine = self._machine_by_node_id[view.node.id]
-            ports = admission.list_tcp_ports("worker", machine.survey.join_port)
-            own[machine] = [Target(name_of(view), view.node.status.address, one) for one in ports]
-        stop_at(self._fleet.test_ports(own), UNCHANGED)
 
     def prepare_nodes(self) -> None:
         machines = self._machine_by_node_id.values()

@@ -30,7 +30,6 @@ from swarm.client.operations.volumes import (
     shown_name,
 )
 from swarm.model.docker.volume import volume_to_json
-from swarm.model.reasons import is_abandoned
 from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size
 
@@ -145,8 +144,8 @@ def ls(
 @click.pass_obj
 def inspect(session: Session, names: tuple[str, ...], format: str | None, node: str | None) -> None:
     known = [one for one in _list_volumes(session) if _is_on(one, node)]
-    active = {one.name for one in known if not is_abandoned(one)}
-    known = [one for one in known if not (is_abandoned(one) and one.name in active)]
+    active = {one.name for one in known if not one.is_abandoned}
+    known = [one for one in known if not (one.is_abandoned and one.name in active)]
     found = [volume_to_json(one) for name in names for one in select_volumes(known, name)]
     errors = [_no_such(name) for name in names if not select_volumes(known, name)]
     print_inspect(found, errors, format=format)

@@ -14,11 +14,9 @@ from swarm.cli.framework.pruning import require_consent
 from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
 from swarm.cli.volume import transfers
 from swarm.client import Client, SwarmError
-from swarm.client.features import is_enabled
 from swarm.client.operations.backups import find_lost_stacks, list_lost
 from swarm.client.operations.transfer_previews import advise_switching_off, list_warnings
 from swarm.client.operations.transfers import check_succeeded
-from swarm.model.features import STACK_BACKUPS
 from swarm.model.settings import BACKUP, NO_BACKUP
 from swarm.model.units import join_names
 
@@ -77,8 +75,6 @@ class _Recovery:
                 self._record([one for one in ended if not one.transfer.error])
 
     def restore_stack(self, stack: str) -> None:
-        if not is_enabled(self.client, STACK_BACKUPS):
-            return
         own = [one for one in self.lost if one.stack == stack and not _is_left_out(one)]
         # The latest backup of a single group shows one instant, and may be newer than the stack's.
         if len({one.last.id or one.name for one in own}) == 1:

@@ -6,9 +6,12 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
+from swarm.model.features import OLDER_RELEASE_ADVICE
 from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key, task_name
 from swarm.model.transfers import describe_conflict, is_backup, is_running
 from swarm.model.units import blank_unprintable
+
+_FIRST_UPGRADABLE_RELEASE = (0, 4, 0)
 
 
 def name_of(view: api.NodeView) -> str:
@@ -20,7 +23,7 @@ def version_of(view: api.NodeView) -> str:
 
 
 def release_of(version: str) -> tuple[int, ...]:
-    """Return (0, 2, 0) for "0.2.0+g1a2b3c4d", or () if the text is no version."""
+    """Return (1, 2, 0) for "1.2.0+g1a2b3c4d", or () if the text is no version."""
     found = re.match(r"([0-9]{1,9})\.([0-9]{1,9})\.([0-9]{1,9})", version)
     return tuple(map(int, found.groups())) if found else ()
 
@@ -43,7 +46,9 @@ def check_versions(old: str, new: str) -> Iterator[str]:
     if not before:
         return
     major, minor, _ = before
-    if after < before:
+    if before < _FIRST_UPGRADABLE_RELEASE:
+        yield f"It has {old}, whose state {new} can't read. {OLDER_RELEASE_ADVICE}"
+    elif after < before:
         yield f"It has {old}, and a downgrade to {new} isn't possible. Use a newer swarmctl."
     elif after[:2] not in ((major, minor), (major, minor + 1), (major + 1, 0)):
         yield (

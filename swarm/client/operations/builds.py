@@ -6,8 +6,6 @@ import hashlib
 import os
 import re
 import sys
-import tarfile
-import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -21,7 +19,6 @@ from swarm.client.operations.images import read_chunks
 from swarm.client.registry_logins import RegistryLogins
 from swarm.host import regular_file
 from swarm.images import dockerfile
-from swarm.images.archives import add_file
 from swarm.images.bases import base_images
 from swarm.images.context import ContextReader, Folder, describe_read_error
 from swarm.images.context_sources import list_sources
@@ -29,22 +26,15 @@ from swarm.images.dockerfile import DockerfileError, Instruction
 from swarm.images.dockerignore import BadPattern, Ignore
 from swarm.images.downgrade import downgrade
 from swarm.images.platforms import automatic_arguments, uses_automatic_arguments
-from swarm.model.features import QUERIED_BUILD_CONTEXTS
 from swarm.model.reference import IMAGE_CONTEXT, InvalidReference, parse, server_of
 
-# Matches the line that starts a step. The form with STEP comes from the builders of release 0.2.0.
-_STEP = re.compile(
-    r"^(?:(?:\[\d+/\d+\] )?STEP \d+/\d+ ?:|#\d+ \[[^]\n]*\d+/\d+\]) (.*)",
-    re.IGNORECASE | re.MULTILINE,
-)
+# Matches the line that starts a step.
+_STEP = re.compile(r"^#\d+ \[[^]\n]*\d+/\d+\] (.*)", re.MULTILINE)
 # BuildKit ends a failed step with this line. Steps of other stages may still print after it.
 _FAILED_STEP = re.compile(r"^#\d+ ERROR$", re.MULTILINE)
 _OTHER_WORK = re.compile(r"^#\d+ (?:\[internal\]|exporting to image)", re.MULTILINE)
 _READING_STEP = re.compile(r"(?:ONBUILD )?(?:COPY|ADD|RUN --mount)", re.IGNORECASE)
-# Docker's classic builder prints this instead of the steps of a base image's ONBUILD triggers.
-_TRIGGERS = re.compile(r"# Executing \d+ build trigger")
 _KEPT_CHARACTERS = 1 << 20  # A step can print without end.
-_FROM_OUTSIDE = ".dockerfile.from-outside-the-context"
 _STDIN = "-"
 
 
@@ -80,7 +70,7 @@ class BuildSource:
     def shows_foreign_step(self, output: str) -> bool:
         """Return True if the builder's output has a step of the base image that reads files."""
         steps = filter(_READING_STEP.match, _STEP.findall(output))
-        return bool(_TRIGGERS.search(output)) or not all(map(self.find_step, steps))
+        return not all(map(self.find_step, steps))
 
 
 def build_image(
@@ -146,9 +136,7 @@ def build_source(
     settings.names[:] = [normalize_tag(name) for name in settings.names]
     settings.bases[:] = list_bases(client, source.instructions, settings)
     warnings = _add_logins(settings)
-    can_query = client.daemon.info().feature_level >= QUERIED_BUILD_CONTEXTS.level
-    start = _build_on_demand if can_query else _build_from_archive
-    with closing(start(client, settings, source)) as messages:
+    with closing(_build_on_demand(client, settings, source)) as messages:
         return _follow_build(messages, source, on_output, warnings)
 
 
@@ -179,27 +167,6 @@ def _build_on_demand(
                 yield progress
     finally:
         queries.put(end)
-
-
-def _build_from_archive(
-    client: Client, settings: api.BuildSettings, source: BuildSource
-) -> Generator[api.ImageProgress]:
-    """Run a build on a manager of release 0.2.0."""
-    if settings.contexts:
-        raise SwarmError(
-            "This manager is too old for additional contexts. Run `swarmctl cluster upgrade`."
-        )
-    folder = source.folder_by_name[""]
-    within = _path_in_context(source.path, folder.root) if source.path.is_file() else ""
-    settings.dockerfile = within or _FROM_OUTSIDE
-    with tempfile.TemporaryFile() as archive:
-        with context_errors(), tarfile.open(fileobj=archive, mode="w") as tar:
-            for file in folder.list_files():
-                if file.name != settings.dockerfile:
-                    tar.add(file.path, file.name, recursive=False, filter=_give_to_root)
-            add_file(tar, settings.dockerfile, source.text)
-        archive.seek(0)
-        yield from client.images.build(build_requests(settings, archive))
 
 
 def list_bases(
@@ -316,12 +283,6 @@ def load_ignore(context: Path, source: Path | None = None) -> Ignore:
     return Ignore("")
 
 
-def _give_to_root(info: tarfile.TarInfo) -> tarfile.TarInfo:
-    info.uid = info.gid = 0
-    info.uname = info.gname = ""
-    return info
-
-
 @contextmanager
 def context_errors() -> Generator[None]:
     """Raise SwarmError if the block can't read a file of the build context."""
@@ -329,14 +290,6 @@ def context_errors() -> Generator[None]:
         yield
     except OSError as error:
         raise SwarmError(describe_read_error(error)) from None
-
-
-def _path_in_context(source: Path, context: Path) -> str:
-    """Return the file's path relative to the build context, or "" if it is outside."""
-    try:
-        return source.resolve().relative_to(context.resolve()).as_posix()
-    except ValueError:
-        return ""
 
 
 def normalize_tag(text: str) -> str:

@@ -162,8 +162,8 @@ def prune_containers(client: Client, filters: Filters = NO_FILTERS) -> list[Cont
     return chosen
 
 
-def remove_if_exists(client: Client, service_id: str, *, keeps_data: bool = True) -> Sequence[str]:
+def remove_if_exists(client: Client, service_id: str) -> Sequence[str]:
     """Remove a service, and return the warnings about the data that it leaves."""
     with suppress(NotFoundError):  # With --rm, the cluster may have removed the container already.
-        return client.services.remove(service_id, keeps_data=keeps_data)
+        return client.services.remove(service_id)
     return ()

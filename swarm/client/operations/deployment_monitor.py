@@ -18,7 +18,6 @@ from swarm.client.operations.service_states import ServiceState, ended_task_ids
 from swarm.model import defaults
 from swarm.model.containers import is_container
 from swarm.model.health import Phase, ReplicaState
-from swarm.model.reasons import cause_of, reason_of, unmet_of
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import (
     SlotKey,
@@ -190,7 +189,7 @@ class DeploymentMonitor:
             if state is not None and name not in found:
                 found[name] = state
                 if not (self._scaling and _is_update_halted(state.view.service)):
-                    left += (unmet.service_name for unmet in unmet_of(state.view))
+                    left += (unmet.service_name for unmet in state.view.unmet_dependencies)
         return list(found.values())
 
     def _check_update(self, state: ServiceState) -> None:
@@ -206,7 +205,7 @@ class DeploymentMonitor:
         is_wanted = (service.id, service.revision) in self._wanted_revisions
         if update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED and not is_wanted:
             message = (
-                f"service update rolled back: {reason_of(update)}. "
+                f"service update rolled back: {update.reason.rstrip('.')}. "
                 f"Service {name} is back at its old version. Fix the cause, and update it again."
             )
             raise self.build_error(state, message, last_of_update(service, state.tasks))
@@ -218,7 +217,7 @@ class DeploymentMonitor:
             unmet.service_name == state.name
             and unmet.condition == api.DEPENDENCY_CONDITION_COMPLETED
             for other in self._state_by_name.values()
-            for unmet in unmet_of(other.view)
+            for unmet in other.view.unmet_dependencies
         ):
             message = f'service "{state.short_name}" was stopped before it completed'
             raise self.build_error(state, message)
@@ -256,7 +255,7 @@ class DeploymentMonitor:
 
     def _has_failed_too_often(self, state: ServiceState, task: api.Task) -> bool:
         key, is_rejected = slot_key(task), task.status.state == api.TASK_STATE_REJECTED
-        if is_rejected and cause_of(task.status) != api.TASK_CAUSE_IMAGE:
+        if is_rejected and task.status.cause != api.TASK_CAUSE_IMAGE:
             # Another node may accept the task. The scheduler returns to a node that has failed too
             # often only if it has no better one.
             self._rejections_by_place[key, task.node_id] += 1
@@ -309,7 +308,7 @@ def describe_halted_update(service: api.Service) -> list[str]:
 
 def _describe_pause(state: ServiceState) -> str:
     service, name = state.view.service, state.name
-    reason = reason_of(service.update)
+    reason = service.update.reason.rstrip(".")
     if service.update.state == api.UPDATE_STATE_ROLLBACK_PAUSED:
         return f"service rollback paused: {reason}. See `swarmctl service ps {name}`."
     parts = [f"service update paused: {reason}.", *_describe_old_tasks(state)]

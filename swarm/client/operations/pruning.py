@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.client import Client
-from swarm.model.reasons import has_added
 from swarm.model.stacks import owns_stack, stack_of_annotations
 
 
@@ -23,6 +22,6 @@ def may_prune_image(deployer: api.User | None, image: api.Image) -> bool:
     if deployer is None:
         return True
     stacks = [name.partition("/")[0] for name in image.names]
-    return has_added(deployer, image) and all(
+    return image.user_id == deployer.id and all(
         owns_stack(deployer, stack) and not {".", ":"} & set(stack) for stack in stacks
     )

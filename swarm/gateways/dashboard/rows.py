@@ -28,7 +28,6 @@ from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json
 from swarm.model.modes import mode_name, replicas_in
 from swarm.model.ports import group_ports
-from swarm.model.reasons import is_abandoned
 from swarm.model.reference import display_image
 from swarm.model.schedules import (
     describe_schedule,
@@ -199,7 +198,7 @@ def volume_row(volume: api.Volume) -> Json:
         "hostname": volume.hostname,
         "bytes": volume.size_bytes if volume.HasField("size_bytes") else None,
         "status": volume.status,
-        "isAbandoned": is_abandoned(volume),
+        "isAbandoned": volume.is_abandoned,
         "isLost": volume.is_lost,
         "backupAt": coverage.last.taken_at_ns // NS_PER_MS,
         "backupBytes": coverage.last.size_bytes,

@@ -21,9 +21,8 @@ from swarm.manager.api.callers import CallContext, identify_call
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.interceptor import Check, Context
 from swarm.manager.core import audit, rights
-from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest, Refused
+from swarm.manager.core.errors import ErrorCode, InvalidRequest, Refused
 from swarm.manager.errors import Unavailable
-from swarm.model.features import describe_refusal, features_of, is_enabled
 from swarm.model.messages import copy_with
 from swarm.security.certificates import Role
 
@@ -148,20 +147,12 @@ class _Call:
         store, context = self._control.store, self.context
         self.request = self.request or request
         rights.check_call(store, self.confirm_user(), self._name, request)
-        await self._check_features(request)
         # The manager that has forwarded a call has recorded it already.
         if not context.is_forwarded and (
             record := audit.describe_call(store, context.caller, request)
         ):
             await self._control.append_record(record, context)
         return request
-
-    async def _check_features(self, request: Message) -> None:
-        control, feature = self._control, max(features_of(request), default=None)
-        if feature is not None and not is_enabled(feature, control.store.cluster()):
-            await control.read(self.context)  # The leader may just have raised the level.
-            if not is_enabled(feature, control.store.cluster()):
-                raise FailedPrecondition(describe_refusal(feature, control.store.nodes()))
 
     async def hide_fields(self, answer: Message) -> Message:
         # A user who has removed their own token must still get the answer.

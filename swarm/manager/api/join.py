@@ -79,6 +79,7 @@ class JoinApi(ControlRequests, JoinServicer):
             advertise_host=host,
             node_port=int(port),
             data_path_port=data_path_port(self.store),
+            feature_level=self.require_cluster().feature_level,
         )
 
     async def SendProbes(  # type: ignore[override]

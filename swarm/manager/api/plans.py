@@ -11,8 +11,6 @@ from swarm.manager.core import rights
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.rehearsals import Rehearsals
-from swarm.model.features import DRILL_RESTORES
-from swarm.model.messages import copy_with
 
 
 @dataclass
@@ -41,14 +39,4 @@ class PlanMethods(ControlRequests):
     ) -> AsyncIterator[api.DrillResponse]:
         await self.read(context)
         async for response in self.rehearsals.run_drill(request):
-            is_new = request.feature_level >= DRILL_RESTORES.level
-            yield response if is_new else _with_old_results(response)
-
-
-def _with_old_results(response: api.DrillResponse) -> api.DrillResponse:
-    """Return a copy for swarmctl 0.2.0, which crashes on a result that it doesn't know."""
-    shown = copy_with(response)
-    for part in (part for loss in shown.losses for part in (loss, *loss.findings)):
-        if part.result == api.DRILL_RESULT_NEEDS_RESTORE:
-            part.result = api.DRILL_RESULT_STAYS_DOWN
-    return shown
+            yield response

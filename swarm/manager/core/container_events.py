@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.containers import Container, has_started, is_container
-from swarm.model.reasons import cause_of
 from swarm.model.tasks import is_terminal
 from swarm.model.volumes import is_named_volume
 
@@ -64,7 +63,7 @@ def _task_events(
     if health not in (old.status.container.health, "starting"):
         yield _event(container, f"health_status: {health}")
     if has_started(task) and is_terminal(task) and not is_terminal(old):
-        if cause_of(task.status) == api.TASK_CAUSE_OUT_OF_MEMORY:
+        if task.status.cause == api.TASK_CAUSE_OUT_OF_MEMORY:
             yield _event(container, "oom")
         yield from _attachment_events(container, "disconnect", "unmount")
         if task.status.state == api.TASK_STATE_SHUTDOWN:

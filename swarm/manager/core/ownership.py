@@ -10,7 +10,6 @@ from swarm.manager.core.store.kinds import (
     KIND_BY_TABLE,
     by_granted_stack,
     by_volume_name,
-    owner_name_of,
 )
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import owns_stack, project_of, stack_of, stack_of_annotations, stack_of_name
@@ -59,7 +58,7 @@ def stack_of_owner(view: View, record: api.VolumeRecord) -> str:
     """Return the stack of an anonymous volume's service, which may be removed."""
     if view.service(record.service_id) is not None:
         return stack_of_service(view, record.service_id)
-    return record.stack or stack_of_service_name(view, owner_name_of(record))
+    return record.stack or stack_of_service_name(view, record.service_name)
 
 
 def stack_of_image_name(view: View, name: str) -> str:

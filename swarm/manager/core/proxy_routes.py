@@ -11,7 +11,6 @@ from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_granted_domain, by_proxy_name
-from swarm.model.features import DOMAIN_OWNERS, is_enabled
 from swarm.model.stacks import owns_stack
 from swarm.model.traefik.domains import is_domain
 from swarm.model.traefik.labels import UNKNOWN, Definition, definitions_of, owner_of
@@ -65,7 +64,7 @@ class ProxyRoutes:
                 raise FailedPrecondition(
                     f"Can't deploy service {_name(row.spec)}, because {problem}"
                 )
-        if added and is_enabled(DOMAIN_OWNERS, self.view.cluster()):
+        if added:
             names = {name for one in added for name in (*one.hosts, *one.global_names)}
             row.added_proxy_names[:] = sorted(names)
             row.checked_at_version = self.view.store_version

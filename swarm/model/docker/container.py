@@ -14,7 +14,6 @@ from swarm.model.docker.network import BRIDGE, endpoints_to_json
 from swarm.model.docker.original_settings import original_image, restore_original_settings
 from swarm.model.networks import predefined_network_of
 from swarm.model.ports import EVERY_IPV4_ADDRESS, address_of
-from swarm.model.reasons import cause_of
 from swarm.model.security_options import format_security_options
 from swarm.model.units import NS_PER_SECOND
 
@@ -136,7 +135,7 @@ def _state_to_json(container: Container) -> Json:
         "Running": state == "running",
         "Paused": False,
         "Restarting": state == "restarting",
-        "OOMKilled": cause_of(status) == api.TASK_CAUSE_OUT_OF_MEMORY,
+        "OOMKilled": status.cause == api.TASK_CAUSE_OUT_OF_MEMORY,
         "Dead": state == "dead",
         "Pid": status.container.pid if state == "running" else 0,
         "ExitCode": container.exit_code,

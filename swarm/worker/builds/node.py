@@ -96,12 +96,9 @@ class NodeBuilder:
         return await asyncio.to_thread(tree_bytes, self.folder)
 
     async def remove_leftovers(self) -> None:
-        """Remove the sandboxes of a crashed agent, and the build cache of release 0.2.0."""
+        """Remove the sandboxes of a crashed agent."""
         for place in await asyncio.to_thread(list_sandboxes, self.folder.parent):
             await remove_sandbox(place)
-        for path in await asyncio.to_thread(list, self.folder.glob("*")):
-            if path.name != "engines":
-                await asyncio.to_thread(remove_tree, path)
 
     async def close(self) -> None:
         for engine in list(self._engine_by_user.values()):

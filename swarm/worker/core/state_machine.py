@@ -318,8 +318,6 @@ class AgentCore:
                 case "position":
                     position = api.Assignments.FromString(row.value)
                     self._session.position = (position.incarnation, position.store_version)
-                case "removed_service":  # 0.2.0 was about to delete this service's volumes.
-                    self._journal.delete(row.kind, row.key)
                 case kind if kind in stored.ROW_KINDS:
                     pass  # NetworkCore loads its own rows.
                 case _:

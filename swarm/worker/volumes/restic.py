@@ -111,7 +111,7 @@ class Restic:
         try:
             listed = await self._list_snapshots(password=step.key)
         except _MissingRepository:
-            if step.use not in (api.REPOSITORY_USE_ANY, api.REPOSITORY_USE_BACKUP):
+            if step.use != api.REPOSITORY_USE_BACKUP:
                 raise
             # The key comes first, because it proves that this repository is the service's own.
             await self._run("init", password=step.key)
@@ -132,7 +132,7 @@ class Restic:
 
     async def _admit_key(self, step: api.PrepareRepositoryStep) -> api.StepResult:
         """Add the step's key to a repository that it doesn't open, or refuse to."""
-        if step.use in (api.REPOSITORY_USE_ANY, api.REPOSITORY_USE_RESTORE):
+        if step.use == api.REPOSITORY_USE_RESTORE:
             await self._add_password(step.key, known=self._repository.password)
             return api.StepResult()
         if step.use == api.REPOSITORY_USE_BACKUP:

@@ -1,4 +1,4 @@
-"""The add-on replaces the stack of 0.2.0, and then runs behind a load balancer."""
+"""The add-on replaces a stack of its exported files, and then runs behind a load balancer."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from tests.support.https.visitor import Visitor
 from tests.support.needs import find_program
 from tests.support.networks.lab import STATE, start_lab
 from tests.support.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
-from tests.support.upgrades.old_release import unpack_old_release
 from tests.support.waiting import WAIT_S
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("addon")]
@@ -46,8 +45,8 @@ def read_certificates(site: Site) -> set[bytes]:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Yield three managers with a shop, and with the files and commands of 0.2.0's how-to."""
-    old = unpack_old_release(tmp_path_factory.mktemp("old"))
+    """Yield three managers with a shop, and with the add-on's exported files as a stack."""
+    files = tmp_path_factory.mktemp("exported")
     with start_lab(workers=0) as lab:
         site = Site(lab)
         site.point_domain(DOMAIN)
@@ -55,18 +54,19 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         lab.outside.path(ROOT_FILE).write_text(site.authority.start_pebble())
         root = site.authority.root.read_text()
         load_images(lambda archive: lab.swarmctl(f"image load <{archive}"), root)
-        (old / "key").write_text(f"{site.secret}\n")
-        (old / "deploy/.env").write_text(f"ACME_DIRECTORY={PEBBLE_URL}\nDOMAIN_EMAIL=a@example.com")
-        lab.swarmctl(f"build -f {old}/deploy/certificates/Dockerfile -t swarm-certificates {old}")
-        lab.swarmctl(f"secret create certificates-key {old}/key")
-        lab.swarmctl(f"stack deploy -c {old}/deploy/traefik.yml --detach=false traefik")
+        lab.swarmctl(f"addon export https {files}")
+        (files / "key").write_text(f"{site.secret}\n")
+        values = f"ACME_DIRECTORY={PEBBLE_URL}\nDOMAIN_EMAIL=a@example.com"
+        (files / "deploy/.env").write_text(values)
+        lab.swarmctl(f"secret create certificates-key {files}/key")
+        lab.swarmctl(f"stack deploy -c {files}/deploy/traefik.yml --detach=false traefik")
         site.deploy_application()
         targets = 6 * site.list_targets(trust_pebble(site))
         wait_until_balanced(targets, lab.wait_for_tasks("shop_web", 3))
         yield site
 
 
-def test_old_stack_keeps_its_certificates_and_values(site: Site) -> None:
+def test_exported_stack_keeps_its_certificates_and_values(site: Site) -> None:
     lab, before = site.lab, read_certificates(site)
     with send_traffic(site.list_targets(trust_pebble(site)), 10, WAIT_S) as outcomes:
         assert lab.swarmctl("addon enable https --yes").count("Updating service") == 2

@@ -263,7 +263,7 @@ def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> No
     def swarmctl(arguments: str) -> str:
         return machine.run(f"SWARM_HOST=unix://{socket} {sys.executable} -m swarm.cli {arguments}")
 
-    swarmctl(f"cluster restore --passphrase-file {passphrase} {backup}")
+    swarmctl(f"cluster restore --password-file {passphrase} {backup}")
     load_images(lambda archive: swarmctl(f"image load <{archive}"))
     swarmctl("addon enable https")
     return machine
@@ -279,7 +279,7 @@ def test_certificates_outlive_node_quorum_and_cluster(shared: SharedSite, tmp_pa
         orders = count_orders(site)
         backup, passphrase = tmp_path / "backup", tmp_path / "passphrase"
         passphrase.write_text("a long passphrase")
-        lab.swarmctl(f"cluster backup --no-images --passphrase-file {passphrase} {backup}")
+        lab.swarmctl(f"cluster backup --no-images --password-file {passphrase} {backup}")
 
         def count_refusals() -> int:
             return count_in_task_logs([first], "code: 503")

@@ -192,8 +192,7 @@ def test_data_survives_backup_move_and_a_stale_laptop(shop: Checkout):
     assert shop.run("exec copy_db.1 psql -h /tmp -U shop -Atc 'SELECT count(*) FROM t'") == "1\n"
 
 
-def test_folder_of_an_older_client_stays_until_it_is_copied(shop: Checkout):
-    # A client of 0.2.0 sent the absolute path.
+def test_folder_of_an_absolute_path_stays_until_it_is_copied(shop: Checkout):
     shop.write({"compose.yaml": COMPOSE.replace("./data", f"{shop.folder}/data")})
     shop.lab.swarmctl(f"stack deploy --detach=false -c {shop.folder}/compose.yaml shop")
     shop.query("INSERT INTO t VALUES (2)")

@@ -15,7 +15,7 @@ pytestmark = [needs_copy_programs, pytest.mark.timeout(600)]
 def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
     (tmp_path / "s3").mkdir()
     (tmp_path / "passphrase").write_text("a long passphrase")
-    files = f"--passphrase-file {tmp_path}/passphrase {tmp_path}/swarm.backup"
+    files = f"--password-file {tmp_path}/passphrase {tmp_path}/swarm.backup"
     with start_lab(managers=1, workers=1) as lab, serve_s3(lab, tmp_path / "s3") as s3:
         lab.swarmctl(target_command(lab, "offsite", s3.location))
         database = Database(lab)

@@ -40,7 +40,7 @@ def test_all_images_are_backed_up_restored_and_copied(daemons: Daemons, tmp_path
     until(lambda: len(old.node(old.name).node.description.images.digests) == REPORTED_IMAGES_MAX)
 
     (tmp_path / "passphrase").write_text("a long passphrase")
-    files = ("--passphrase-file", tmp_path / "passphrase", tmp_path / "backup")
+    files = ("--password-file", tmp_path / "passphrase", tmp_path / "backup")
     swarmctl(old, "cluster", "backup", *files)
     old.stop_hard()
     new = daemons.new().start()

@@ -2,30 +2,30 @@
 
 import pytest
 
-from tests.support.ssh.releases import NEXT
+from tests.support.ssh.releases import NEXT, OLD
 from tests.support.ssh.site import start_site
 from tests.support.waiting import until
 
 START_DOCKER = """
-apt-get update -qq; apt-get install -y -qq --no-install-recommends docker.io
 setsid dockerd --data-root /var/tmp/docker </dev/null >/var/log/dockerd.log 2>&1 &
 until docker info; do kill -0 $!; sleep 0.2; done
 """
 CREATE_DB = """swarmctl service create -q --name db --constraint node.hostname==n2 -p 8080:8000 \
     --mount type=volume,target=/data swarm/demo"""
-UPGRADE = "swarmctl cluster upgrade --password-file <(echo correct horse battery) ssh://root@n{1,2}"
+UPGRADE = "swarmctl cluster upgrade --password-file <(echo correct horse battery)"
 
 
 @pytest.mark.timeout(1200)
 def test_old_anonymous_volume_outlives_upgrade_and_removal() -> None:
-    with start_site("n1", "n2", system="old") as site:
+    with start_site("n1", "n2", version=OLD) as site:
         n2 = site["n2"]
         n2.shell(START_DOCKER)
-        site.create_old_cluster(managers=1)
+        site.run("swarmctl init ssh://root@n{1,2}")
         site.run(f"{CREATE_DB}; swarmctl exec db sh -c 'echo kept >/data/note'")
         starts = "docker inspect --format '{{.Id}} {{.State.StartedAt}}' $(docker ps -q)"
         before = n2.shell(starts)
 
+        site.install_swarmctl(NEXT)
         assert f"All nodes run {NEXT}." in site.run(UPGRADE)
         assert n2.shell(starts) == before
         site.run("curl -fsS n1:8080")

@@ -1,14 +1,13 @@
 """`init ssh://…` and `cluster upgrade` with systemd, on a machine of their own."""
 
 import shutil
-import subprocess
 import sys
 from collections.abc import Generator
 from pathlib import Path
 
 import pytest
 
-from tests.support.ssh.releases import CRASH, INSTALL_OLD, NEXT, build_old_release, build_wheel
+from tests.support.ssh.releases import CRASH, NEXT, build_wheel
 from tests.support.vms.vagrant import Machine, eventually, run_machines
 
 FLAGS = "--advertise-addr eth1 --dispatcher-heartbeat 10s"
@@ -76,23 +75,6 @@ def test_init_then_broken_upgrade_then_repair(machine: Machine, laptop: Laptop) 
     laptop.install_swarmctl(NEXT)
     assert f"All nodes run {NEXT}." in laptop.run_swarmctl(f"{UPGRADE} {address}")
     machine.await_output("swarmctl exec web echo reached", "reached")
-    assert machine.fetch(8080) == page
-
-
-def test_upgrade_replaces_the_old_unit(machine: Machine, laptop: Laptop, tmp_path: Path) -> None:
-    build_old_release(tmp_path / "old")
-    machine.run(
-        "tar -xC /root", stdin=subprocess.check_output(["tar", "-cC", tmp_path / "old", "."])
-    )
-    machine.run(f"{INSTALL_OLD} --no-packages; swarmctl init {FLAGS}")
-    token = machine.run("swarmctl user create anna --role admin")
-    address = f"ssh://vagrant@{machine.address}"
-    laptop.run_swarmctl(f"context create old --docker host={address} --token-stdin", stdin=token)
-    page = start_web(machine)
-
-    laptop.run_swarmctl(f"--context old {UPGRADE} {address}")
-    assert machine.run("swarmctl node ls --format '{{.EngineVersion}}'") == NEXT
-    assert machine.run("swarmctl exec web echo reached") == "reached"
     assert machine.fetch(8080) == page
 
     with machine.rebooting():

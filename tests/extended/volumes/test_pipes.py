@@ -177,7 +177,7 @@ async def test_full_target_refuses_backups_but_restores(nodes: StepNodes, tmp_pa
         node, user = await nodes.add("target", Role.MANAGER), await nodes.add("user")
         target, data = Target(node, user), await user.create_volume("data")
         owner = target.repository("the-password")
-        prepare = {"repository": owner, "key": "the-key-of-nodes"}
+        prepare = {"repository": owner, "key": "the-key-of-nodes", "use": api.REPOSITORY_USE_BACKUP}
         assert await node.run(prepare_repository=prepare) == ""
         write_large(data / "large", 5)
         first = await target.back_up()

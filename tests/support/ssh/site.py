@@ -16,7 +16,6 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Generator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,8 +23,7 @@ from pathlib import Path
 from tests.support.machines import Machine, Machines
 from tests.support.needs import require
 from tests.support.paths import ROOT
-from tests.support.ssh.releases import INSTALL_OLD, NEXT, OLD, build_old_release, build_wheel
-from tests.support.upgrades.old_release import unpack_old_release
+from tests.support.ssh.releases import NEXT, build_wheel
 from tests.support.waiting import until
 
 _CACHE = Path("/var/cache/swarm-ssh")
@@ -138,41 +136,22 @@ class Site:
             rm /root/*.whl
             ln -sf /opt/swarmctl/bin/swarmctl /usr/local/bin/""")
 
-    def create_old_cluster(self, managers: int = 3) -> None:
-        """Set up the previous release by hand on all nodes, and give anna an admin's context."""
-        nodes = list(self.nodes.values())
-        with tempfile.TemporaryDirectory() as folder:
-            build_old_release(Path(folder))
-            for node in nodes:
-                shutil.copytree(folder, node.path("/root"), dirs_exist_ok=True)
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(Machine.shell, nodes, [INSTALL_OLD] * len(nodes)))
-        first = nodes[0]
-        first.shell("swarmctl init")
-        for number, node in enumerate(nodes[1:], 2):
-            role = "manager" if number <= managers else "worker"
-            token = first.shell(f"swarmctl join-token --quiet {role}").strip()
-            node.shell(f"swarmctl join --token {token} {first.name}")
-        self.run(f"""ssh root@{first.name} swarmctl user create anna --role admin >token
-            swarmctl context create old --token-stdin <token
-            swarmctl context use old""")
-
 
 @contextmanager
 def start_site(
-    *names: str, system: str = "prepared", bare: Sequence[str] = (), others: Sequence[str] = ()
+    *names: str, version: str = NEXT, bare: Sequence[str] = (), others: Sequence[str] = ()
 ) -> Generator[Site]:
-    """Start the laptop and these machines. make-systems describes the systems.
+    """Start these machines, and a laptop with this version. make-systems describes the systems.
 
     The machines in `others` have the real machine's programs, and no sshd.
     """
-    require("root", "debootstrap", "git", "rsync")
+    require("root", "debootstrap", "rsync")
     cache = _provide_systems()
-    systems = {name: cache / ("bare" if name in bare else system) for name in names}
+    systems = {name: cache / ("bare" if name in bare else "prepared") for name in names}
     systems["laptop"] = cache / "laptop"
     with closing(Machines([*systems, *others], [cache / "packages"], systems)) as machines:
         site = Site(machines, others)
-        site.install_swarmctl()
+        site.install_swarmctl(version)
         try:
             yield site
         except BaseException:
@@ -187,15 +166,15 @@ def start_site(
 def _provide_systems() -> Path:
     """Return the folder that make-systems has filled. It runs again if an input has changed."""
     inputs = (_MAKE_SYSTEMS, "deploy/packages", "requirements.txt", "tools/wheel/requirements.txt")
-    recipe = b"".join((ROOT / path).read_bytes() for path in inputs) + OLD.encode()
+    recipe = b"".join((ROOT / path).read_bytes() for path in inputs)
     folder = _CACHE / "systems"
     stamp = folder / hashlib.sha256(recipe).hexdigest()
     _CACHE.mkdir(mode=0o700, exist_ok=True)
-    with (_CACHE / "lock").open("w") as lock, tempfile.TemporaryDirectory() as old:
+    with (_CACHE / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not stamp.exists():
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
-            subprocess.run([_MAKE_SYSTEMS, unpack_old_release(Path(old))], cwd=folder, check=True)
+            subprocess.run([_MAKE_SYSTEMS], cwd=folder, check=True)
             stamp.touch()
     return folder

@@ -39,9 +39,9 @@ LOG = "/var/log/swarmd.log"
 VERSIONS = sorted(path.name for path in KEPT.glob("*"))
 
 
-def unpack(version: str, folder: Path, *names: str) -> None:
-    archive = KEPT / version / "cluster.tar.xz"
-    subprocess.run(["tar", "--numeric-owner", "-xf", archive, "-C", folder, *names], check=True)
+def unpack(kept: Path, folder: Path) -> None:
+    archive = kept / "cluster.tar.xz"
+    subprocess.run(["tar", "--numeric-owner", "-xf", archive, "-C", folder], check=True)
 
 
 def read_rows(folder: Path) -> dict[str, Any]:

@@ -91,13 +91,18 @@ swarmctl exec shop_db.1 sh -c 'echo three books >/data/orders'
 swarmctl volume backup --to spare shop_data
 swarmctl stack backup shop
 swarmctl swarm unlock-key --quiet >unlock-key
-swarmctl cluster backup --passphrase-file passphrase swarm.backup
+swarmctl cluster backup --password-file passphrase swarm.backup
 swarmctl config create after-backup motd
 """
 
 
 def main() -> None:
     target = KEPT / VERSION.partition("+")[0]
+    write_data(target)
+    print(f"Wrote {target.relative_to(ROOT)}")
+
+
+def write_data(target: Path) -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         run_cluster(folder)
@@ -112,7 +117,6 @@ def main() -> None:
         tar = ["tar", "--numeric-owner", "--sparse", "--warning=no-file-ignored"]
         subprocess.run([*tar, "-caf", target / "cluster.tar.xz", *names], cwd=folder, check=True)
     (target / "messages.txt").write_text("\n".join(describe_protos()) + "\n")
-    print(f"Wrote {target.relative_to(ROOT)}")
 
 
 def run_cluster(folder: Path) -> None:

@@ -44,7 +44,7 @@ class Steps:
         return Restic(repository, self._pipes, node_id, self.folder / "work")
 
     async def prepare(self, password: str = PASSWORD, **fields: Any) -> api.StepResult:
-        step = api.PrepareRepositoryStep(**{"key": KEY, **fields})
+        step = api.PrepareRepositoryStep(**{"key": KEY, "use": api.REPOSITORY_USE_BACKUP, **fields})
         return await self.open_restic(password).prepare_repository(step)
 
     async def back_up(

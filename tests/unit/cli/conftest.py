@@ -20,7 +20,6 @@ import pytest
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
-from swarm.model.features import FEATURE_LEVEL
 from swarm.model.rejections import ON_A_WORKER
 
 NS = 1_000_000_000
@@ -166,12 +165,11 @@ class Manager(ControlServicer, DaemonServicer):
         self.calls: list[str] = []
         self.requests: list[Any] = []
         self.info = api.InfoResponse(
-            feature_level=FEATURE_LEVEL,
             state=api.LOCAL_NODE_STATE_ACTIVE,
             node_id=node_id,
             role=api.NODE_ROLE_MANAGER,
             hostname="m1",
-            version="0.1.0",
+            version="1.2.3",
             runtime="process",
             node_address="127.0.0.1",
         )

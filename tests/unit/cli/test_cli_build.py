@@ -75,21 +75,6 @@ def test_dockerfile_may_be_named_in_lowercase(client, sent, folder):
     assert sent == {"dockerfile": b"FROM lower\n"}
 
 
-def test_manager_of_the_last_release_gets_an_archive(client, manager, folder):
-    def build(requests):
-        first, *rest = requests
-        with tarfile.open(fileobj=io.BytesIO(b"".join(one.data for one in rest))) as tar:
-            assert tar.getnames() == ["a", first.settings.dockerfile]
-        yield api.ImageProgress(images=[api.Image()])
-
-    manager.info.feature_level, client.images.build = 0, build
-    (folder / "a").write_text("a")
-    (folder / "Dockerfile").write_text("FROM b\n")
-    build_image(client, api.BuildSettings(), folder)
-    with pytest.raises(SwarmError, match="too old for additional contexts"):
-        build_image(client, api.BuildSettings(), folder, contexts={"b": str(folder)})
-
-
 def test_additional_context_is_a_folder_or_an_image(node, swarmctl, folder):
     (folder / "Dockerfile").write_text("FROM a\nCOPY --from=b . /\n")
     flags = ("--build-context=a=docker-image://c:1", f"--build-context=b={folder}")
@@ -146,7 +131,6 @@ def test_secrets_come_from_files_and_variables(folder, node, swarmctl, monkeypat
 @pytest.mark.parametrize(
     "announced",
     [
-        "[2/2] STEP 2/2: RUN eval \"$(printf %b 'exit 3\\n')\"\n",
         "#4 DONE\n#5 [stage-1 2/2] RUN eval \"$(printf %b 'exit 3\\n')\"\n#5 ERROR\n",
         "#5 [b 2/2] RUN eval \"$(printf %b 'exit 3\\n')\"\n#5 ERROR\n#6 [a 1/2] FROM a\n#6 DONE\n",
     ],

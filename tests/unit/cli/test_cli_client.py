@@ -301,7 +301,7 @@ def test_request_times_out_without_a_leader(client_of, start) -> None:
             list_services(client)
         assert error.value.message == "No answer within 30s: The swarm does not have a leader."
         with pytest.raises(SwarmError) as error:
-            client.services.remove("web", keeps_data=False)
+            client.services.remove("web")
     assert error.value.message == (
         "No answer within 30s: The swarm does not have a leader. The change may or may not have "
         "been made."

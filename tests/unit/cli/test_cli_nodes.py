@@ -242,7 +242,7 @@ def test_info_describes_the_managers_machine(manager, cluster, swarmctl) -> None
 
 
 def test_info_without_a_cluster(manager, swarmctl) -> None:
-    manager.info = api.InfoResponse(hostname="h", version="0.1.0", runtime="oci")
+    manager.info = api.InfoResponse(hostname="h", version="1.2.3", runtime="oci")
     assert " Swarm: inactive\n Default Runtime: oci\n" in swarmctl("info").out
 
 
@@ -258,10 +258,10 @@ def test_version(manager, swarmctl) -> None:
     result = swarmctl("version")
     assert result.code == 0
     assert result.out.startswith(f"Client:\n Version:           {VERSION}\n")
-    assert "\nServer:\n Version:           0.1.0\n" in result.out
-    assert swarmctl("version", "-f", "{{.Server.Version}}").out == "0.1.0\n"
+    assert "\nServer:\n Version:           1.2.3\n" in result.out
+    assert swarmctl("version", "-f", "{{.Server.Version}}").out == "1.2.3\n"
     assert swarmctl("version", "-f", "{{.Client.APIVersion}}").out == "1\n"
-    assert json.loads(swarmctl("version", "-f", "json").out)["Server"]["Version"] == "0.1.0"
+    assert json.loads(swarmctl("version", "-f", "json").out)["Server"]["Version"] == "1.2.3"
     assert swarmctl("--version").out == f"swarmctl version {VERSION}\n"
 
 

@@ -156,7 +156,7 @@ def test_image_that_no_node_has_is_built_again(builder):
 
 
 def test_all_files_count_if_the_base_has_a_trigger(builder):
-    builder.output = "STEP 2/3: COPY . /triggered\n"
+    builder.output = "#5 [2/3] COPY . /triggered\n"
     builder.run(*DEPLOY)
     assert builder.run(*DEPLOY) == []
     Path("README").write_text("copied by the trigger")

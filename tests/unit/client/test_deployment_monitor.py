@@ -140,9 +140,6 @@ def test_failures_before_the_wait_do_not_count(shop):
         ("no such folder: /srv/photos", api.TASK_CAUSE_OTHER, 6),
         ("no such folder: /srv/images", api.TASK_CAUSE_OTHER, 6),
         ("no such folder: /srv/my image", api.TASK_CAUSE_OTHER, 6),
-        # Agents of release 0.2.0 give no cause.
-        ("No such image: x", api.TASK_CAUSE_UNSPECIFIED, 3),
-        ("no such folder: /srv/images", api.TASK_CAUSE_UNSPECIFIED, 6),
     ],
 )
 def test_rejections_end_the_wait(shop, error, cause, tries):

@@ -17,7 +17,6 @@ from swarm.node import joining
 from swarm.node.addresses import Addresses
 from swarm.node.errors import JoinError
 from swarm.node.joining import addresses_of, explain_failure, join_raft, renew_certificate
-from swarm.node.reachability import Candidate
 from swarm.security.certificates import (
     KeyPair,
     Role,
@@ -138,9 +137,6 @@ class JoinListener(JoinServicer):
     ) -> api.RootCertificateResponse:
         return api.RootCertificateResponse(certificate_pem=self.root.certificate_pem)
 
-    async def PrepareJoin(self, request: Any, context: Any) -> Any:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED)
-
     async def JoinCluster(  # type: ignore[override]
         self, request: api.JoinClusterRequest, context: Any
     ) -> api.JoinClusterResponse:
@@ -189,9 +185,7 @@ async def test_machine_with_wrong_clock_joins_or_is_told(
     )
     target = f"127.0.0.1:{port}"
     try:
-        # Like a manager of 0.2.0, the fake can't test addresses.
-        candidate = Candidate(Addresses("127.0.0.1", "192.0.2.1", 2377))
-        _, answer = await joining.join_cluster([target], request, keys, candidate)
+        _, answer = await joining.join_cluster([target], request, keys)
         said = answer.node_id
     except JoinError as error:
         said = str(error)

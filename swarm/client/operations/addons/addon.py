@@ -83,7 +83,7 @@ class Deployed:
     """An add-on's stack in the cluster."""
 
     values: Values
-    # True if `stack deploy` has deployed it, as in 0.2.0. Its user may have changed the files.
+    # True if `stack deploy` has deployed exported files. Their user may have changed them.
     is_manual: bool
 
 

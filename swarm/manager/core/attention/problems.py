@@ -22,7 +22,6 @@ from swarm.manager.core.volumes.coverage import judge_service_coverage, judge_st
 from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.policy import (
-    default_target,
     group_labels,
     labelled_target,
     target_name_of,
@@ -317,15 +316,6 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
 
 def _examine_state_backups(view: View, now_ns: int) -> Iterator[api.Problem]:
     yield from _describe_worst([judge_state_coverage(view, now_ns)])
-    undecided = (row.name for row in view.rows(api.BackupTarget) if not row.HasField("is_default"))
-    is_possible = features.is_enabled(features.DEFAULT_TARGET, view.cluster())
-    if is_possible and default_target(view) is None and (name := min(undecided, default="")):
-        text = (
-            "All volumes and the cluster's state can now be backed up every night, without labels. "
-            f"To begin, run `swarmctl backup-target update --default {name}`. To keep only the "
-            "labels, run it with --default=false."
-        )
-        yield _warning("default-target", text)
 
 
 def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:

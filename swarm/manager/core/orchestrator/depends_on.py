@@ -13,7 +13,6 @@ from itertools import takewhile
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
-from swarm.model.reasons import WORDS_BY_CONDITION
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import (
     SlotKey,
@@ -23,6 +22,12 @@ from swarm.model.tasks import (
     slot_key,
 )
 from swarm.model.updates import is_frozen, is_paused, was_rolled_back
+
+_WORDS_BY_CONDITION = {
+    api.DEPENDENCY_CONDITION_STARTED: "to run",
+    api.DEPENDENCY_CONDITION_HEALTHY: "to be healthy",
+    api.DEPENDENCY_CONDITION_COMPLETED: "to complete",
+}
 
 
 def unmet_dependencies(view: View, service: api.Service) -> Iterator[api.ServiceDependency]:
@@ -93,7 +98,7 @@ def waited_for(view: View, service: api.Service) -> list[api.ServiceDependency]:
 
 def describe_wait(dependency: api.ServiceDependency) -> str:
     """Return a text such as "db to be healthy"."""
-    return f"{dependency.service_name} {WORDS_BY_CONDITION[dependency.condition]}"
+    return f"{dependency.service_name} {_WORDS_BY_CONDITION[dependency.condition]}"
 
 
 def find_cycle(specs: Sequence[api.ServiceSpec]) -> list[str]:

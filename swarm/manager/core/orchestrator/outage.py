@@ -21,7 +21,7 @@ from swarm.model.tasks import SlotKey, is_desired_running
 from swarm.model.units import NS_PER_SECOND
 
 # A node that returns has this long to report which of its tasks have ended. Services' tasks are
-# replaced whatever their restart policy, because 0.2.0 reports a reboot as an ordinary exit.
+# then replaced whatever their restart policy.
 REPORT_WAIT_NS = 3 * NS_PER_SECOND
 
 

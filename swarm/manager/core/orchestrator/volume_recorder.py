@@ -13,7 +13,7 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
-from swarm.manager.core.store.kinds import by_key_digest, by_writer
+from swarm.manager.core.store.kinds import by_key_digest
 from swarm.manager.core.volumes import anonymous, bind_sources, departures, records
 from swarm.manager.core.volumes.groups import group_of, mounted_by
 from swarm.model.autoscaling import most_replicas
@@ -163,9 +163,8 @@ def _record_use(draft: Draft, task: api.Task, old: api.VolumeRecord, *, is_named
         if old.lineage:
             record.written_at_ns = max(old.written_at_ns, task.meta.created_at_ns)
         if old.service_id and not is_terminal(task):
-            record.created, record.target = True, old.target or _target_of(task, old)
+            record.created = True
             if not is_named and draft.service(task.service_id) is not None:
-                record.stack = stack_of(draft.current_spec(task.service_id).annotations.labels)
                 records.add_writer(draft, record, task, is_certain=True)
         elif not is_terminal(task):
             _record_path(draft, task, record)
@@ -174,10 +173,9 @@ def _record_use(draft: Draft, task: api.Task, old: api.VolumeRecord, *, is_named
 
 
 def _record_path(view: View, task: api.Task, record: api.VolumeRecord) -> None:
-    """Record where a task writes to a folder, or to a volume that 0.2.0 has assigned to it."""
-    writer = record.writers[by_writer(record).index((task.service_name, task.slot))]
+    """Record where a task writes to a folder."""
     spec = view.spec(task.service_id, task.revision)
-    if spec is not None and (is_folder(record.name) or not writer.target):
+    if spec is not None and is_folder(record.name):
         for mount in spec.task.container.mounts:
             if posixpath.normpath(mount.source) == record.name and not mount.read_only:
                 records.add_writer(view, record, task, mount, is_certain=True)

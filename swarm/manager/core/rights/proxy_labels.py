@@ -1,6 +1,6 @@
 """What a deployer may ask of the proxy that all stacks share (decision 93).
 
-A stack keeps what it has, even if an admin or release 0.2.0 has put it there.
+A stack keeps what it has, even if an admin has put it there.
 """
 
 import re

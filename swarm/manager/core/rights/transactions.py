@@ -32,7 +32,6 @@ from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.validate import images
 from swarm.manager.core.volumes.groups import group_of
 from swarm.model.messages import copy_with
-from swarm.model.reasons import has_added
 from swarm.model.reference import image_key
 from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks import owns_stack, stack_of_annotations, stack_of_name
@@ -221,7 +220,7 @@ def _check_image(view: View, user: api.User, change: RowChange) -> None:
     if change.new is None and change.old is not None:
         action = f"remove the image {truncate_id(change.old.id)}"
         # Each push leaves images without a name, and nothing says whose they are.
-        if not names and not (isinstance(change.old, api.Image) and has_added(user, change.old)):
+        if not names and not (isinstance(change.old, api.Image) and change.old.user_id == user.id):
             raise refuse(user, f"{action}, which somebody else has added")
         for row in images.revisions_needing(view, change.old.id):
             needed = f"{action}, because of {describe_row(row)}"

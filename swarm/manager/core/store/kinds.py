@@ -230,15 +230,9 @@ def by_writing_service(record: api.VolumeRecord) -> list[str]:
     return list(dict.fromkeys(writer.service_name for writer in record.writers))
 
 
-def owner_name_of(record: api.VolumeRecord) -> str:
-    """Return the name of an anonymous volume's service. In 0.2.0, only the writers had it."""
-    writers = (writer.service_name for writer in record.writers)
-    return record.service_id and (record.service_name or next(writers, ""))
-
-
 def by_owner(record: api.VolumeRecord) -> list[Hashable]:
     """Index an anonymous volume under its service's id and name, alone and in a SlotKey."""
-    owners = dict.fromkeys(filter(None, (record.service_id, owner_name_of(record))))
+    owners = dict.fromkeys(filter(None, (record.service_id, record.service_name)))
     return [*owners, *(slot_key_of(owner, record.slot, record.node_id) for owner in owners)]
 
 

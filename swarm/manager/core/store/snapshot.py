@@ -10,7 +10,7 @@ from swarm.manager.core.store.audit import StoredRecord
 from swarm.manager.core.store.kinds import KINDS, StoreObject
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.core.store.results import Remembered
-from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
+from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE
 
 FORMAT = 1
 # Snapshots are split into chunks of a few hundred rows, as loading a chunk blocks the event loop.
@@ -27,7 +27,7 @@ def check_feature_level(level: int) -> None:
     if 0 < level < FEATURE_LEVEL_MIN:
         raise UnknownOperation(
             f"The cluster's state is too old for this swarmd (level {level}, not "
-            f"{FEATURE_LEVEL_MIN}). Install the version that wrote it, or create a new cluster."
+            f"{FEATURE_LEVEL_MIN}). {OLDER_RELEASE_ADVICE}"
         )
 
 

@@ -16,7 +16,6 @@ from swarm.manager.core.volumes.groups import Group, find_lead_writer, group_of,
 from swarm.manager.core.volumes.holds import find_transfers, transfers_of
 from swarm.manager.core.volumes.policy import default_target, is_excluded, policy_of, target_name_of
 from swarm.model.cron import next_time_ns, second_time_ns
-from swarm.model.features import STACK_BACKUPS, is_enabled
 from swarm.model.limits import SET_PARTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import stack_of
@@ -65,7 +64,7 @@ def start_if_due(ctx: PassContext, record_id: str, groups_by_stack: GroupsByStac
         are_due = all(status.error for part in parts for status in _statuses_of(view, part))
     else:
         are_due = all(_may_join(view, part, own, schedule, now_ns) for part, own in scheduled)
-    if not (are_due and group in parts and is_enabled(STACK_BACKUPS, view.cluster())):
+    if not (are_due and group in parts):
         parts = []
     if any(_is_busy(ctx, part) for part in parts):
         if now_ns < due_ns + RETRY_NS:

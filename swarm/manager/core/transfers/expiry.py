@@ -15,7 +15,6 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_discarding_node, by_mounted_volume
 from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.holds import find_transfers
-from swarm.model.features import KEPT_VOLUMES, is_enabled
 from swarm.model.messages import copy_with
 from swarm.model.transfers import find_result
 from swarm.model.units import NS_PER_HOUR
@@ -37,8 +36,6 @@ def advance_expiry(ctx: PassContext, record_id: str) -> int | None:
     if record.adopted or anonymous.owner_of(draft.base, record) is not None:
         anonymous.cancel_expiry(record)
     elif not record.HasField("expiry"):
-        # A namesake starts empty during an upgrade, and must not get the old data afterwards.
-        record.abandoned |= not is_enabled(KEPT_VOLUMES, draft.cluster())
         record.expiry.incarnation = draft.incarnation
         record.expiry.at_ns = ctx.now_ns + (0 if record.is_temporary else anonymous.KEEP_NS)
         _advance_phase(ctx, record, None)

@@ -19,7 +19,6 @@ from swarm.manager.core.volumes.policy import (
 )
 from swarm.manager.core.volumes.records import unique_name
 from swarm.model.autoscaling import most_replicas
-from swarm.model.features import DEFAULT_TARGET, is_enabled
 from swarm.model.limits import BACKUP_TARGETS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_per_node
@@ -52,8 +51,7 @@ def new_target(view: View, request: api.CreateBackupTargetRequest, key: str) -> 
     secrets = api.TargetSecrets(password=request.password)
     location = request.location.rstrip("/")
     target = api.BackupTarget(id=key, name=request.name, location=location, secrets=secrets)
-    if is_enabled(DEFAULT_TARGET, view.cluster()):
-        target.is_default = default_target(view) is None
+    target.is_default = default_target(view) is None
     target = with_settings(target, request)
     if location.startswith(NODE_SCHEME):
         node = resolve.node(view, location.removeprefix(NODE_SCHEME))

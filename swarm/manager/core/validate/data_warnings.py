@@ -16,7 +16,6 @@ from swarm.manager.core.volumes.policy import (
     left_out_folders,
     policy_of,
 )
-from swarm.model.features import KEPT_VOLUMES, describe_refusal, is_enabled
 from swarm.model.modes import is_per_node
 from swarm.model.project_files import sent_file_version
 from swarm.model.settings import BACKUP, BACKUP_FOLDERS
@@ -50,10 +49,6 @@ def _describe_kept(view: View, transaction: api.Transaction) -> Iterator[str]:
     services = filter(None, map(view.service, ids))
     rows = (row for service in services for row in anonymous.owned_by(view, service))
     if names := _name_all(view, (row for row in rows if not row.adopted)):
-        if not is_enabled(KEPT_VOLUMES, view.cluster()):
-            reason = describe_refusal(KEPT_VOLUMES, view.nodes())
-            yield f"The data in {names} may be deleted. {reason}"
-            return
         has_heir = any(anonymous.can_inherit(view.current_spec(key)) for key in ids)
         yield (
             f"Any data in these anonymous volumes is kept for {anonymous.KEEP_DAYS} days: {names}. "

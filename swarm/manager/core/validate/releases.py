@@ -15,7 +15,6 @@ from swarm.manager.core.validate.release_result import (
     specs_of,
     without_restarts,
 )
-from swarm.model.features import RELEASE_LOGINS, is_enabled
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.stacks import ONE_OFF_OF_LABEL, stack_of
@@ -42,8 +41,7 @@ def new_release(
         who=who,
         services=entries,
         rollback_to=rollback_to,
-        # A manager of 0.2.0 would show the logins to users.
-        registry_auths=logins if is_enabled(RELEASE_LOGINS, after.cluster()) else {},
+        registry_auths=logins,
     )
 
 

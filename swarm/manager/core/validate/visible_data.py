@@ -164,7 +164,7 @@ class _Data:
             return [*map(clean_path, named if self.old else filter(None, [self.writer.target]))]
         if not self._is_own(record) or (self.old and anonymous.is_covered(record, self.old)):
             return []
-        # A record of 0.2.0 has no path, but a path can be tried.
+        # A record has no path if that was invalid, but a path can be tried.
         paths = {clean_path(one.target) for one in (*self._old_mounts, *self._new_mounts)}
         found = [path for path in paths if belongs_at(record, record.slot, path)]
         return [record.target] if record.target else found

@@ -13,7 +13,6 @@ from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View, is_down
 from swarm.manager.core.store.claims import Resource
-from swarm.manager.core.store.kinds import owner_name_of
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
@@ -147,7 +146,7 @@ def _with_record(
         remarks.append("replaced by another mount")
     shown = copy_with(volume, status=", ".join(filter(None, remarks)))
     shown.alias = anonymous.alias_of(view, record.name) if record.target else ""
-    shown.service_name = owner.name if owner else owner_name_of(record)
+    shown.service_name = owner.name if owner else record.service_name
     shown.stack = record.stack
     shown.is_abandoned = record.abandoned
     shown.ClearField("backup")

@@ -11,9 +11,8 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_owner, by_volume_name, owner_name_of
+from swarm.manager.core.store.kinds import by_owner, by_volume_name
 from swarm.model.containers import is_container
-from swarm.model.features import KEPT_VOLUMES, is_enabled
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.stacks import stack_of, stack_of_annotations
@@ -37,7 +36,7 @@ def owner_of(view: View, record: api.VolumeRecord) -> api.Service | None:
     """Return the service that an anonymous volume belongs to now."""
     if (creator := view.service(record.service_id)) is not None:
         return creator
-    heir = view.service_by_name(owner_name_of(record))
+    heir = view.service_by_name(record.service_name)
     return heir if heir and inherits(view, view.current_spec(heir.id), record) else None
 
 
@@ -54,8 +53,7 @@ def inherits(view: View, spec: api.ServiceSpec, record: api.VolumeRecord) -> boo
     )
     return (
         can_inherit(spec)
-        and is_enabled(KEPT_VOLUMES, view.cluster())
-        and owner_name_of(record) == spec.annotations.name
+        and record.service_name == spec.annotations.name
         and record.stack in ("", stack_of_annotations(spec.annotations))
         and is_per_node(spec) == (not record.slot)
         and not (record.is_temporary or record.expiry.phase == api.EXPIRY_PHASE_DELETING)
@@ -127,7 +125,7 @@ def copy_owner(view: View, record: api.VolumeRecord) -> None:
     """Give the record of a further copy of an anonymous volume the owner that the others have."""
     rows = view.find(api.VolumeRecord, by_volume_name, record.name)
     if (other := next((row for row in rows if row.service_id), None)) is not None:
-        record.service_id, record.service_name = other.service_id, owner_name_of(other)
+        record.service_id, record.service_name = other.service_id, other.service_name
         record.slot, record.target = other.slot, other.target
         record.stack, record.is_temporary = other.stack, other.is_temporary
 
@@ -150,7 +148,7 @@ def alias_of(view: View, name: str) -> str:
     if record is None or not _PLAIN_PATH.fullmatch(record.target):
         return short_volume_name(name)
     owner = owner_of(view, record)
-    service_name = owner.name if owner else owner_name_of(record)
+    service_name = owner.name if owner else record.service_name
     alias = f"{service_name}{f'.{record.slot}' if record.slot > 1 else ''}:{record.target}"
     replica = api.Task(service_name=service_name, slot=record.slot, node_id=record.node_id)
     if owner is None:

@@ -90,8 +90,7 @@ def target_of_last(view: View, status: api.BackupStatus) -> api.BackupTarget | N
     if not status.HasField("last") or status.is_missing:
         return None
     target = view.get_by_name(api.BackupTarget, status.target_name)
-    # 0.2.0 has stored only the target's name.
-    if target is None or status.target_id not in ("", target.id):
+    if target is None or status.target_id != target.id:
         return None
     return None if target.node_id and view.node(target.node_id) is None else target
 
@@ -102,8 +101,7 @@ def has_backup(view: View, record: api.VolumeRecord) -> bool:
 
 def is_current(view: View, status: api.BackupStatus) -> bool:
     """Return False if the cluster was restored since. The old one may have made later backups."""
-    # 0.2.0 has stored no incarnation, and a cluster begins with the first one.
-    return (status.incarnation or 1) == (view.incarnation or 1)
+    return status.incarnation == view.incarnation
 
 
 def _schedule_of_group(view: View, record: api.VolumeRecord) -> str:

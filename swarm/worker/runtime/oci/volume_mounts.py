@@ -147,11 +147,11 @@ class VolumeMounts:
         for origin in list(self._directory.glob(f"*/{_ORIGIN}")):
             target = origin.with_name("data")
             with self._lock_of(origin.parent), suppress(OSError, ValueError, RecursionError):
-                root, subpath, *create = json.loads(origin.read_text())  # 0.2.0 wrote two values.
+                root, subpath, create = json.loads(origin.read_text())
                 if Path(root).resolve() in roots:
                     unmount(target)
                     _remove_mount_point(target)
-                    _bind_subpath(Path(root), subpath, target, create=any(create))
+                    _bind_subpath(Path(root), subpath, target, create=create)
 
     def is_user(self, task_id: str) -> bool:
         """Return True if the task has a mounted volume. This doesn't block."""

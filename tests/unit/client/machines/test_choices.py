@@ -140,7 +140,7 @@ def test_tunnel_leads_to_the_managers_port_unless_named() -> None:
 
 
 def node(
-    name: str, role: str = "worker", *, up: bool = True, version: str = "0.2.0"
+    name: str, role: str = "worker", *, up: bool = True, version: str = "1.2.0"
 ) -> api.NodeView:
     view = api.NodeView()
     view.node.description.hostname, view.node.description.engine.engine_version = name, version
@@ -161,6 +161,12 @@ def test_upgrade_goes_at_most_one_release_ahead(new: str, said: str) -> None:
     assert said in problem if said else not problem
 
 
+def test_upgrade_refuses_a_release_from_before_the_promise() -> None:
+    (problem,) = upgrades.check_versions("0.3.9+gab", "0.4.0")
+    assert "from-an-older-release.md" in problem
+    assert not list(upgrades.check_versions("0.4.0.dev0+gab", "0.4.0"))
+
+
 def test_order_is_repairs_followers_leader_workers() -> None:
     nodes = [node("a"), node("b", "leader"), node("c", "follower"), node("d", "follower", up=False)]
     assert "".join(map(upgrades.name_of, upgrades.sort_nodes(nodes))) == "dcba"
@@ -169,18 +175,18 @@ def test_order_is_repairs_followers_leader_workers() -> None:
 @pytest.mark.parametrize(
     ("installed", "reported", "leaders", "is_repaired"),
     [
-        ("0.2.0", "0.2.0", "0.2.0", False),
-        ("0.2.0", "0.2.0", "0.3.1", False),
-        ("0.3.0", "0.2.0", "0.3.0", True),
-        ("0.3.0", "0.3.0", "0.2.0", True),
-        ("0.3.1", "0.3.1", "0.3.1+gab", True),
+        ("1.2.0", "1.2.0", "1.2.0", False),
+        ("1.2.0", "1.2.0", "1.3.1", False),
+        ("1.3.0", "1.2.0", "1.3.0", True),
+        ("1.3.0", "1.3.0", "1.2.0", True),
+        ("1.3.1", "1.3.1", "1.3.1+gab", True),
     ],
 )
 def test_only_a_node_that_an_upgrade_broke_is_repaired(
     installed: str, reported: str, leaders: str, is_repaired: bool
 ) -> None:
     nodes = [node("a", up=False, version=reported), node("b", "leader", version=leaders)]
-    assert upgrades.is_half_upgraded(nodes[0], installed, nodes, "0.3.1") == is_repaired
+    assert upgrades.is_half_upgraded(nodes[0], installed, nodes, "1.3.1") == is_repaired
 
 
 def test_lost_manager_and_running_move_hold_up_an_upgrade() -> None:

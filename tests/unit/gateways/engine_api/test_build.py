@@ -11,7 +11,6 @@ import pytest
 from swarm import api
 from swarm.gateways.engine_api.build import ROUTES
 from swarm.gateways.engine_api.protocol import Request
-from swarm.images.archives import add_file
 from swarm.model.docker.json_values import ApiError
 from swarm.model.login import Login
 
@@ -29,7 +28,9 @@ def post(query, headers=None, text=b"ARG TAG=1\nFROM alpine:$TAG\n", name="Docke
 
     context = io.BytesIO()
     with tarfile.open(fileobj=context, mode="w") as tar:
-        add_file(tar, name, text)
+        member = tarfile.TarInfo(name)
+        member.size = len(text)
+        tar.addfile(member, io.BytesIO(text))
     context.seek(0)
     client = SimpleNamespace(clone=lambda: SimpleNamespace(images=SimpleNamespace(build=build)))
     stream = ROUTES[0].handler(Request(client, {}, query, headers or {}, {}, context))

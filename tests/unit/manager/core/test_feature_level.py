@@ -5,16 +5,23 @@ import pytest
 from swarm import api
 from swarm.manager.core.attention.problems import problems_of_cluster
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import snapshot
 from swarm.manager.core.validate import node, objects
-from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
+from swarm.model.features import FEATURE_LEVEL
 from swarm.model.messages import copy_with
-from tests.support.data_cluster import DataCluster, db
-from tests.unit.manager.core.orchestrator.test_backups import Blog
-from tests.unit.manager.core.orchestrator.test_transfers import add_target, skip_hours
+from tests.support.data_cluster import DataCluster
+
+OLD_LEVEL = FEATURE_LEVEL - 1
+OLD_ENGINE = api.EngineDescription(engine_version="1.0.0", feature_level=OLD_LEVEL)
+
+
+@pytest.fixture(autouse=True)
+def _read_old_level(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot, "FEATURE_LEVEL_MIN", OLD_LEVEL)
 
 
 def make_old(cluster):
-    old = copy_with(cluster.store.cluster(), feature_level=FEATURE_LEVEL_MIN)
+    old = copy_with(cluster.store.cluster(), feature_level=OLD_LEVEL)
     cluster.propose(lambda draft: draft.replace(old))
     return cluster
 
@@ -44,44 +51,17 @@ def test_dead_old_node_holds_level_until_it_is_removed() -> None:
 
 def test_old_node_that_the_leader_has_missed_holds_level() -> None:
     cluster = make_old(DataCluster())
-    old = api.Node(id="c", description={"engine": {"engine_version": "0.2.0"}})
+    old = api.Node(id="c", description={"engine": OLD_ENGINE})
     cluster.apply([objects.create(old, "")])
     upgrade(cluster, "a", "b")
-    assert cluster.store.cluster().feature_level == FEATURE_LEVEL_MIN
+    assert cluster.store.cluster().feature_level == OLD_LEVEL
 
 
 def test_old_node_joins_only_until_all_others_are_upgraded() -> None:
     cluster = make_old(DataCluster())
-    old = api.NodeDescription(engine={"engine_version": "0.2.0"})
+    old = api.NodeDescription(engine=OLD_ENGINE)
     request = ("c", api.NODE_ROLE_WORKER, old, api.NODE_AVAILABILITY_ACTIVE, "", 0)
     assert node.join(cluster.store, *request).changes
     upgrade(cluster, "a", "b")
     with pytest.raises(InvalidRequest, match="older than the cluster"):
         node.join(cluster.store, *request)
-
-
-def test_data_removed_during_upgrade_never_returns() -> None:
-    cluster = make_old(DataCluster())
-    cluster.deploy(db())
-    cluster.rows().append("old")
-    assert "may be deleted" in cluster.down()
-    assert not cluster.deploy(db())
-    assert cluster.rows() == []
-    cluster.down()
-    upgrade(cluster, "a", "b")
-    cluster.deploy(db())
-    assert cluster.rows() == []
-    assert ["old"] in cluster.disks.values()
-
-
-def test_only_labelled_backups_run_during_upgrade() -> None:
-    blog = make_old(Blog())
-    add_target(blog, "s3:host/bucket", is_default=None)
-    blog.deploy_blog(**{"swarm.backup": "offsite"})
-    skip_hours(blog, 24)
-    blog.work()
-    ((made,),) = blog.listed.values()
-    assert not made.HasField("part")
-    assert "--default" not in str(list_texts(blog))
-    upgrade(blog, "a", "b", "c")
-    assert "--default" in str(list_texts(blog))

@@ -11,8 +11,10 @@ from swarm import api
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.kinds import TABLES
 from swarm.manager.core.store.objects import wrap
+from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.storage import backup
 from swarm.manager.storage.backup import BackupError, BackupReader, BackupWriter, check_passphrase
+from swarm.model.features import FEATURE_LEVEL_MIN
 
 PASSPHRASE = "correct horse battery"
 
@@ -120,6 +122,13 @@ def test_newer_format_error_has_a_hint(store: Store) -> None:
     later = [api.SnapshotPiece(header=api.SnapshotHeader(format=9)).SerializeToString()]
     with pytest.raises(BackupError, match="A newer swarmd has written this snapshot"):
         read(b"".join(write_backup(later, PASSPHRASE)))
+
+
+def test_backup_of_an_older_release_names_the_page() -> None:
+    header = api.SnapshotHeader(format=FORMAT, feature_level=FEATURE_LEVEL_MIN - 1)
+    older = [api.SnapshotPiece(header=header).SerializeToString()]
+    with pytest.raises(BackupError, match="from-an-older-release"):
+        read(b"".join(write_backup(older, PASSPHRASE)))
 
 
 def test_a_header_that_asks_for_all_memory_is_refused(store: Store) -> None:

@@ -521,11 +521,10 @@ def test_agent_starts_with_rows_that_it_cannot_use(world):
     world.send_change(data_path_port=2378)
     world.pass_time(1)
     del world.rows["revision", "svc-t1.1"]
-    world.rows |= {("removed_service", "of 0.2.0"): b"", ("future", ""): b""}
+    world.rows |= {("future", ""): b""}
     restart(world)
     assert world.core.tasks["t1"].running
     assert len(world.of(effects.Warn)) == 2
-    assert ("removed_service", "of 0.2.0") not in world.rows
 
 
 def test_followed_logs_end_if_the_task_never_starts(world):

@@ -42,5 +42,5 @@ def test_private_routes_come_first_if_there_are_too_many():
     assert (routes[0], len(routes)) == ("10.1.2.0/24", ROUTES_MAX)
 
 
-def test_upgraded_agent_finds_the_router_of_0_2_0():
+def test_upgraded_agent_finds_the_router_by_the_same_mark():
     assert facts.router_mark("cluster", "node") == "1c90d8b608"

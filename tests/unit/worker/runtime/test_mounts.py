@@ -111,7 +111,7 @@ def test_image_with_too_many_volumes_is_refused() -> None:
 
 
 @pytest.mark.parametrize("node", ["", "n1"])
-def test_global_service_inherits_a_volume_of_0_2_0(node: str) -> None:
+def test_global_service_inherits_a_volume_without_a_path(node: str) -> None:
     old = api.TaskVolume(name=only_name(a_run(slot=0), node=node), service_id="db")
     heir = a_run(service_id="heir", slot=0, anonymous_volumes=(old,))
     assert only_name(heir, node=node) == old.name

@@ -33,7 +33,7 @@ def test_chosen_runtime_survives_start_on_full_disk(
 
 @pytest.mark.parametrize(("name", "kept"), [("oci", "oci"), ("docker", "docker"), ("demo", "")])
 def test_node_without_tasks_keeps_its_container_runtime(tmp_path: Path, name: str, kept: str):
-    (tmp_path / "chosen").write_text(name)  # Release 0.2.0 writes the same file.
+    (tmp_path / "chosen").write_text(name)
     assert find_kept_runtime(tmp_path) == kept
     assert find_kept_runtime(tmp_path, has_tasks=True) == name
 

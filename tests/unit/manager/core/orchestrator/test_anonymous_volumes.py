@@ -10,7 +10,6 @@ from swarm.manager.core.validate import service, volumes
 from swarm.manager.core.validate.volume_choices import full_name
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, owned_by
-from swarm.model.features import KEPT_VOLUMES
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
@@ -48,9 +47,9 @@ def test_data_stays_for_seven_days_and_empty_volumes_go(replicas) -> None:
     assert (cluster.disks, aliases(cluster)) == ({}, [])
 
 
-@pytest.mark.parametrize(("replicas", "is_new"), [(1, True), (None, True), (1, False)])
-def test_service_of_the_same_name_gets_the_data_back(replicas, is_new) -> None:
-    cluster = with_row(db(replicas=replicas), reports_targets=is_new)
+@pytest.mark.parametrize("replicas", [1, None])
+def test_service_of_the_same_name_gets_the_data_back(replicas) -> None:
+    cluster = with_row(db(replicas=replicas))
     for _ in range(2):
         cluster.down()
         cluster.skip_days(6)
@@ -215,7 +214,7 @@ def test_volume_is_in_use_until_its_creator_has_stopped() -> None:
         volumes.check_free(cluster.store, [api.VolumePlace(name=name, node_id=node_id)])
 
 
-@pytest.mark.parametrize("why", ["job", "other mode", "run --rm", "expired", "abandoned", "0.2.0"])
+@pytest.mark.parametrize("why", ["job", "other mode", "run --rm", "expired", "abandoned"])
 def test_namesake_doesnt_inherit(why: str) -> None:
     cluster = with_row(copy_with(container(), remove_after_ns=0) if why == "run --rm" else db())
     task, ((_, name),) = cluster.task(), cluster.disks
@@ -230,11 +229,6 @@ def test_namesake_doesnt_inherit(why: str) -> None:
         cluster.skip_days(8)
     if why == "abandoned":
         cluster.choose(name)
-    if why == "0.2.0":
-        engine = api.EngineDescription(engine_version="0.2.0")
-        cluster.change_node("b", lambda row: row.description.engine.CopyFrom(engine))
-        older = copy_with(cluster.store.cluster(), feature_level=KEPT_VOLUMES.level - 1)
-        cluster.propose(lambda draft: draft.replace(older))
     cluster.deploy(spec)
     heir = cluster.store.service_by_name("g_db")
     assert name not in [row.name for row in owned_by(cluster.store, heir)]
@@ -252,7 +246,7 @@ def test_heir_gets_the_copy_that_replaced_an_abandoned_one() -> None:
     assert list(cluster.disks.values()) == [["row"], ["newer"]]
 
 
-def test_heir_gets_all_volumes_of_0_2_0() -> None:
+def test_heir_gets_all_volumes_without_a_stored_path() -> None:
     cluster = with_row(db("/wal"), reports_targets=False)
     cluster.reports_targets, before = False, set(cluster.disks)
     cluster.disks = {place: ["row"] for place in before}
@@ -291,14 +285,6 @@ def test_heirs_empty_copy_keeps_the_owner_and_the_path() -> None:
     assert (second.service_id, second.target) == (first.service_id, "/d")
 
 
-def test_volume_of_0_2_0_learns_its_stack_from_its_task() -> None:
-    cluster = with_row(db())
-    cluster.change_records(lambda record: record.ClearField("stack"))
-    cluster.fail_over()
-    cluster.run()
-    assert [row.stack for row in cluster.store.rows(api.VolumeRecord)] == ["g"]
-
-
 @pytest.mark.parametrize("is_named", [True, False])
 def test_assignment_by_itself_ends_the_expiry_of_a_volume(is_named: bool) -> None:
     cluster = with_row(db())
@@ -320,12 +306,3 @@ def test_service_inherits_nothing_from_run_rm() -> None:
     cluster.change_records(lambda row: setattr(row, "is_temporary", True))
     cluster.deploy(db())
     assert cluster.rows() == []
-
-
-def test_volume_stays_with_a_service_that_0_2_0_renamed() -> None:
-    cluster = with_row(db())
-    cluster.change_records(lambda row: setattr(row, "service_name", "g_old"))
-    assert aliases(cluster) == ["g_db:/d"]
-    assert [one.service_name for one in volumes.with_records(cluster.store, {}, 0)] == ["g_db"]
-    cluster.deploy(db(), db(name="g_old"))
-    assert (cluster.rows(), cluster.rows("g_old")) == (["row"], [])

@@ -190,16 +190,6 @@ def test_second_target_takes_over_only_if_asked(blog) -> None:
     assert [row.name for row in blog.store.rows(api.BackupTarget) if row.is_default] == ["a-second"]
 
 
-def test_target_of_an_upgraded_cluster_is_offered_until_a_user_decides() -> None:
-    blog = Blog()
-    blog.propose(lambda draft: draft.create(api.BackupTarget(id="offsite", name="offsite")))
-    skip_hours(blog, 48)
-    assert not blog.list_steps()
-    assert "backup-target update --default offsite" in list_problems(blog)[0]
-    blog.change_target(is_default=False)
-    assert not list_problems(blog)
-
-
 def test_change_that_ends_backups_says_so_and_is_a_problem(blog) -> None:
     blog.deploy_blog(**{BACKUP.label: "offsite"})
     blog.change_target(is_default=False)

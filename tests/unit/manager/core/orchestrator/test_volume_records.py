@@ -170,11 +170,11 @@ def test_only_a_short_printable_path_is_stored(cluster, path: str, is_stored: bo
     assert records.get_record(cluster.store, name, "a").target == path * is_stored
 
 
-def test_path_is_learned_after_an_upgrade_and_then_kept(cluster) -> None:
+def test_path_is_kept_if_a_later_report_lacks_it(cluster) -> None:
     task, name = assign(cluster, cluster.spec()), anonymous_name("db", "1", "/d")
-    for targets, alias in (({}, name[:12]), ({name: "/d"}, "db:/d"), ({}, "db:/d")):
+    for targets in ({name: "/d"}, {}):
         report(cluster, task, data=[name], targets=targets)
-        assert alias_of(cluster.store, name) == alias
+        assert alias_of(cluster.store, name) == "db:/d"
 
 
 def test_folder_has_the_path_at_which_it_is_written(cluster) -> None:

@@ -204,7 +204,7 @@ def test_anonymous_volume_belongs_to_its_service(cluster: StacksWithUsers) -> No
 
     call(cluster, remove("1", {"service_id": cluster.id_of("shop_web")}))
     call(cluster, remove("2", {"stack": "shop"}))
-    call(cluster, remove("3", {"writers": [{"service_name": "shop_old"}]}))  # As 0.2.0 stored it.
+    call(cluster, remove("3", {"service_name": "shop_old"}))
     assert_refused(
         cluster,
         remove("4", {"service_id": cluster.id_of("bank_db"), "stack": "shop"}),

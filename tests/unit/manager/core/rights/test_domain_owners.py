@@ -6,7 +6,6 @@ from swarm import api
 from swarm.manager.core import requests
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.manager.core.validate import networks, objects, service
-from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
 from tests.support.https import attacks
 from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SERVICES, SHOP, site_labels
@@ -135,14 +134,6 @@ def test_domain_is_free_when_its_service_is_removed(cluster: Sites) -> None:
     cluster.apply([objects.remove(cluster.store, api.Service, cluster.id_of("bank_web"), "")])
     made = service.create(cluster.store, web_spec("shop", site_labels("bank")), cluster.ids, "")
     requests.check_transaction(cluster.store, cluster.user_of(ROOT), made)
-
-
-def test_claim_is_not_stored_while_old_managers_run(cluster: Sites) -> None:
-    cluster.apply([objects.replace(copy_with(cluster.store.cluster(), feature_level=2), "")])
-    made = service.create(cluster.store, web_spec("shop", site_labels("shop")), cluster.ids, "")
-    checked = copy_with(made)
-    requests.check_transaction(cluster.store, cluster.user_of(ROOT), checked)
-    assert checked == made
 
 
 def test_colleague_with_a_narrower_domain_is_no_rival(cluster: Sites) -> None:

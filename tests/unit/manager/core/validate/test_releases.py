@@ -662,12 +662,6 @@ def test_rollback_restores_the_newest_login_of_a_registry(shop):
     assert for_a not in str([*releases.history(shop.store, "shop", shop.now_ns)])
 
 
-def test_release_has_no_logins_while_old_managers_remain(shop):
-    with patch.object(Store, "cluster", return_value=api.Cluster(feature_level=2)):
-        row = api.Service(name="web", registry_auth="login")
-        assert not releases.new_release(shop.store, "shop", [row], "ann", 0).registry_auths
-
-
 def test_part_of_a_project_must_not_reach_a_foreign_db(shop):
     report_path(shop, "a")
     db, app = spec("shop_db"), spec("blog_app")

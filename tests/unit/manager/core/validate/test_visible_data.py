@@ -103,7 +103,7 @@ def test_removing_the_stack_first_is_no_way_around(before, name, replicas) -> No
 
 
 @pytest.mark.parametrize("replicas", [1, None])
-def test_plan_refuses_to_hide_a_volume_of_0_2_0(replicas) -> None:
+def test_plan_refuses_to_hide_a_volume_without_a_path(replicas) -> None:
     cluster, named = DataCluster(), db("data:/d", replicas=replicas)
     cluster.reports_targets = False
     cluster.deploy(db(replicas=replicas))
