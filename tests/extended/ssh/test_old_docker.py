@@ -1,4 +1,4 @@
-"""Nodes of the previous release that run on Docker keep their containers and data."""
+"""Nodes that run on Docker keep their containers and data through an upgrade."""
 
 import pytest
 

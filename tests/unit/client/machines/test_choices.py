@@ -162,7 +162,7 @@ def test_upgrade_goes_at_most_one_release_ahead(new: str, said: str) -> None:
 
 
 def test_upgrade_refuses_a_release_from_before_the_promise() -> None:
-    (problem,) = upgrades.check_versions("0.3.9+gab", "0.4.0")
+    (problem,) = upgrades.check_versions("0.0.1+gab", "0.4.0")
     assert "from-an-older-release.md" in problem
     assert not list(upgrades.check_versions("0.4.0.dev0+gab", "0.4.0"))
 

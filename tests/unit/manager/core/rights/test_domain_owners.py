@@ -229,7 +229,7 @@ def test_deployer_without_domains_keeps_what_it_serves(cluster: Sites) -> None:
         cluster.serve(cluster.deployer, "shop", old | {"caddy": "bank.example.com"})
 
 
-def test_conflict_from_an_old_release_blocks_no_update(cluster: Sites) -> None:
+def test_existing_conflict_blocks_no_update(cluster: Sites) -> None:
     unchecked = web_spec("shop", site_labels("bank"))
     cluster.request(service.create(cluster.store, unchecked, cluster.ids, ""))
     cluster.serve(ROOT, "bank", site_labels("bank"), "replicated {replicas: 2}")
