@@ -6,7 +6,6 @@ from swarm import api
 from swarm.manager.core import requests
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.manager.core.validate import networks, objects, service
-from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.https import attacks
@@ -137,14 +136,6 @@ def test_domain_is_free_when_its_service_is_removed(cluster: Sites) -> None:
     requests.check_transaction(cluster.store, cluster.user_of(ROOT), made)
 
 
-def test_claim_is_not_stored_while_old_managers_run(cluster: Sites) -> None:
-    cluster.apply([objects.replace(copy_with(cluster.store.cluster(), feature_level=2), "")])
-    made = service.create(cluster.store, web_spec("shop", site_labels("shop")), cluster.ids, "")
-    checked = copy_with(made)
-    requests.check_transaction(cluster.store, cluster.user_of(ROOT), checked)
-    assert checked == made
-
-
 def test_colleague_with_a_narrower_domain_is_no_rival(cluster: Sites) -> None:
     cluster.add_user("ann", stacks=["shop"], domains=["shop.example.com"])
     cluster.serve(cluster.add_deployer("shop", "*"), "shop", site_labels("shop"))
@@ -238,7 +229,7 @@ def test_deployer_without_domains_keeps_what_it_serves(cluster: Sites) -> None:
         cluster.serve(cluster.deployer, "shop", old | {"caddy": "bank.example.com"})
 
 
-def test_conflict_from_an_old_release_blocks_no_update(cluster: Sites) -> None:
+def test_existing_conflict_blocks_no_update(cluster: Sites) -> None:
     unchecked = web_spec("shop", site_labels("bank"))
     cluster.request(service.create(cluster.store, unchecked, cluster.ids, ""))
     cluster.serve(ROOT, "bank", site_labels("bank"), "replicated {replicas: 2}")
