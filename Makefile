@@ -84,7 +84,7 @@ protos:  ## generate swarm/api/v1 from protos/
 	PATH="$(abspath $(BIN)):$$PATH" $(BIN)/python -m grpc_tools.protoc -Iprotos --python_out=. --grpc_python_out=. \
 	  --mypy_out=. --mypy_grpc_out=. $(PROTOS)
 
-SIMULATION = $(BIN)/python -m swarm.simulation $(if $(MUTANT),--mutant '$(MUTANT)') \
+SIMULATION = $(BIN)/python -m simulator $(if $(MUTANT),--mutant '$(MUTANT)') \
   $(if $(FAULTS),--faults '$(FAULTS)') $(if $(WORKLOADS),--workloads '$(WORKLOADS)') \
   $(if $(JOBS),--jobs '$(JOBS)')
 

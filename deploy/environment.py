@@ -184,7 +184,8 @@ def compile_checkout() -> None:
     Otherwise every command would compile it again if PYTHONDONTWRITEBYTECODE is set, or if the user
     can't write to the checkout. A failure only costs time, so it is ignored.
     """
-    compileall.compile_dir(ROOT / "swarm", quiet=2)
+    for package in ("swarm", "simulator"):
+        compileall.compile_dir(ROOT / package, quiet=2)
 
 
 def check_wheel(wheel: Path) -> None:

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import pytest
 
+from simulator.invariants import CheckedCluster
+from simulator.invariants.convergence import why_not_converged
+from simulator.scenario import Scenario
+from simulator.workloads.stack_backups import StackOwner
+from simulator.world.loop import spawn
+from simulator.world.machine import Machine
 from swarm import api
 from swarm.model.transfers import has_ended
-from swarm.simulation.invariants import CheckedCluster
-from swarm.simulation.invariants.convergence import why_not_converged
-from swarm.simulation.scenario import Scenario
-from swarm.simulation.workloads.stack_backups import StackOwner
-from swarm.simulation.world.loop import spawn
-from swarm.simulation.world.machine import Machine
 from tests.support.simulation.scripts import seconds_until, start_cluster
 
 STAGES = ("FIRST_PASS", "PAUSE", "RESUME", "UPLOAD")

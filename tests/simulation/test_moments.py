@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from simulator.invariants import CheckedCluster
+from simulator.scenario import Scenario
 from swarm import api
-from swarm.simulation.invariants import CheckedCluster
-from swarm.simulation.scenario import Scenario
 from tests.support.simulation.scripts import seconds_until, start_cluster
 
 

@@ -9,6 +9,25 @@ from unittest.mock import patch
 
 import pytest
 
+from simulator.faults import hostile
+from simulator.faults.agents import AgentFaults
+from simulator.faults.new_cluster import force_new_cluster
+from simulator.invariants import CheckedCluster
+from simulator.invariants.convergence import why_not_converged
+from simulator.mutants import MUTANTS
+from simulator.patching import patched
+from simulator.scenario import FAULTS, WORKLOADS, Scenario
+from simulator.trace import Trace
+from simulator.violation import Violation
+from simulator.workloads import notices, transfers
+from simulator.workloads.client import Client
+from simulator.workloads.standalone import ContainerUser
+from simulator.workloads.users import Team
+from simulator.world import volume_steps
+from simulator.world.containers import BROKEN_IMAGE
+from simulator.world.control import Change, Steps
+from simulator.world.loop import Wait, spawn
+from simulator.world.machine import ADDRESSES, Machine
 from swarm import api
 from swarm.manager.core.store import snapshot
 from swarm.manager.core.validate import networks, service
@@ -19,25 +38,6 @@ from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.model.networks import NONE
 from swarm.model.scale import Scale
 from swarm.model.stacks import STACK_LABEL
-from swarm.simulation.faults import hostile
-from swarm.simulation.faults.agents import AgentFaults
-from swarm.simulation.faults.new_cluster import force_new_cluster
-from swarm.simulation.invariants import CheckedCluster
-from swarm.simulation.invariants.convergence import why_not_converged
-from swarm.simulation.mutants import MUTANTS
-from swarm.simulation.patching import patched
-from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario
-from swarm.simulation.trace import Trace
-from swarm.simulation.violation import Violation
-from swarm.simulation.workloads import notices, transfers
-from swarm.simulation.workloads.client import Client
-from swarm.simulation.workloads.standalone import ContainerUser
-from swarm.simulation.workloads.users import Team
-from swarm.simulation.world import volume_steps
-from swarm.simulation.world.containers import BROKEN_IMAGE
-from swarm.simulation.world.control import Change, Steps
-from swarm.simulation.world.loop import Wait, spawn
-from swarm.simulation.world.machine import ADDRESSES, Machine
 from tests.support.simulation.planted_bugs import (
     BUGS,
     CONVERGES,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.simulation import runner
-from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario, draw_scenario
-from swarm.simulation.simulation import Result, simulate
+from simulator import runner
+from simulator.scenario import FAULTS, WORKLOADS, Scenario, draw_scenario
+from simulator.simulation import Result, simulate
 from tests.support.simulation.seeds import GATE_SEEDS, check_seed_passes, run_simulator
 
 

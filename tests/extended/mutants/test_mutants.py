@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from swarm.simulation.hunt import choose_setup
-from swarm.simulation.runner import Setup
+from simulator.hunt import choose_setup
+from simulator.runner import Setup
 from tests.support.simulation.planted_bugs import BUGS
 from tests.support.simulation.seeds import check_seed_passes, find_bug, run_simulator
 

@@ -12,9 +12,9 @@ from typing import NoReturn
 
 import pytest
 
-from swarm.simulation import runner
-from swarm.simulation.hunt import choose_setup
-from swarm.simulation.scenario import FAULTS, WORKLOADS
+from simulator import runner
+from simulator.hunt import choose_setup
+from simulator.scenario import FAULTS, WORKLOADS
 from tests.support.simulation.seeds import run_simulator
 from tests.support.waiting import WAIT_S
 
@@ -74,7 +74,7 @@ def test_crashed_simulator_process_is_reported(capsys: pytest.CaptureFixture[str
 
 
 def test_an_interrupted_run_leaves_no_process_behind() -> None:
-    command = [sys.executable, "-m", "swarm.simulation", "--seeds", "1000", "--jobs", "2"]
+    command = [sys.executable, "-m", "simulator", "--seeds", "1000", "--jobs", "2"]
     with subprocess.Popen(
         # Restore SIGINT, which is ignored if pytest runs as a background job of a shell.
         [sys.executable, "-c", RESTORE_SIGINT, *command],

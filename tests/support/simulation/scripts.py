@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from swarm.simulation.invariants import CheckedCluster
-from swarm.simulation.scenario import Scenario
-from swarm.simulation.trace import Trace
+from simulator.invariants import CheckedCluster
+from simulator.scenario import Scenario
+from simulator.trace import Trace
 
 LOOK_S = 0.01
 

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 
-from swarm.simulation.runner import Setup
+from simulator.runner import Setup
 from tests.support.simulation.planted_bugs import BUGS
 
 # Each block of ten seeds switches on every fault and workload.
@@ -44,7 +44,7 @@ def find_bug(name: str) -> tuple[int, Setup]:
 
 def run_simulator(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "swarm.simulation", *arguments],
+        [sys.executable, "-m", "simulator", *arguments],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         capture_output=True,
         text=True,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.simulation.world.repositories import Snapshot
+from simulator.world.repositories import Snapshot
 from tests.support.stories.cluster import StoryCluster
 from tests.support.stories.memory import rows_in
 

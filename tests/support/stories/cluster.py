@@ -6,6 +6,12 @@ import random
 from dataclasses import fields
 from unittest.mock import patch
 
+from simulator.scenario import Scenario
+from simulator.trace import Trace
+from simulator.world.cluster import Cluster
+from simulator.world.containers import DATA_PATH, Containers, Volume
+from simulator.world.loop import spawn
+from simulator.world.roots import FIRST_ROOT
 from swarm import api
 from swarm.client import Client
 from swarm.client.channel import CallError
@@ -19,12 +25,6 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.validate import backup_targets, objects
 from swarm.model.messages import copy_with
 from swarm.model.stacks import anonymous_volume_labels
-from swarm.simulation.scenario import Scenario
-from swarm.simulation.trace import Trace
-from swarm.simulation.world.cluster import Cluster
-from swarm.simulation.world.containers import DATA_PATH, Containers, Volume
-from swarm.simulation.world.loop import spawn
-from swarm.simulation.world.roots import FIRST_ROOT
 from swarm.worker.core.events import Deregister, VolumesRemoved, Wake
 from swarm.worker.runtime.mounts import volume_names
 from tests.support.users import ROOT

@@ -14,6 +14,7 @@ from itertools import filterfalse
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
+from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations import volumes
@@ -21,7 +22,6 @@ from swarm.model.containers import REMOVE_AFTER_NS, is_container, new_container_
 from swarm.model.settings import CANARY, SCHEDULE
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
-from swarm.simulation.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from tests.support.stories.backups import Backups
 from tests.support.stories.cluster import DAY_S, MANAGER, StoryCluster
 from tests.support.stories.memory import Memory

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from itertools import count
 from typing import NamedTuple
 
+from simulator.world.containers import Volume
 from swarm import api
-from swarm.simulation.world.containers import Volume
 from tests.support.stories.cluster import DAY_S, StoryCluster
 
 # docs/how-to/volumes.md promises to keep an anonymous volume this long after its service.

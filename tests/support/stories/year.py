@@ -3,12 +3,12 @@
 from collections import Counter, deque
 from hashlib import sha256
 
+from simulator.world.agent_checks import CONFIG_MARK
+from simulator.world.containers import JOB_IMAGE, Volume
 from swarm import api
 from swarm.manager.core.attention import problems
 from swarm.manager.core.store.kinds import KINDS
 from swarm.manager.core.validate import images
-from swarm.simulation.world.agent_checks import CONFIG_MARK
-from swarm.simulation.world.containers import JOB_IMAGE, Volume
 from tests.support.stories.cluster import DAY_S, StoryCluster
 from tests.support.stories.commands import new_spec
 

@@ -16,11 +16,11 @@ from types import TracebackType
 
 from grpc import StatusCode
 
+from simulator.linearizability import Op, Operation, Result
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.channel import CallError
 from swarm.client.endpoints import Endpoint, parse_endpoints
-from swarm.simulation.linearizability import Op, Operation, Result
 
 REGISTERS = tuple(f"register-{number}" for number in range(12))
 LAST_READER = "last-reader"

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from swarm.simulation.linearizability import Op, Operation, Result, TooComplexError, check
+from simulator.linearizability import Op, Operation, Result, TooComplexError, check
 from tests.support.torture.clients import LAST_READER, REGISTERS
 
 

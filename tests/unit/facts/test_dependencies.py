@@ -9,8 +9,9 @@ from importlib.metadata import packages_distributions
 from tests.support.paths import ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+SOURCES = [path for top in ("swarm", "simulator") for path in (ROOT / top).rglob("*.py")]
 # Maps the code that nodes don't run to the extra that has its packages.
-EXTRA_BY_PATH = {"swarm/gateways/certificates": "certificates", "swarm/simulation/hunt.py": "dev"}
+EXTRA_BY_PATH = {"swarm/gateways/certificates": "certificates", "simulator/hunt.py": "dev"}
 # Python 3.14 adds `compression`. Older versions use a backport.
 STANDARD_MODULES = sys.stdlib_module_names | {"compression"}
 
@@ -37,10 +38,12 @@ def imported_modules(source: str) -> set[str]:
 def test_declared_packages_are_the_imported_packages() -> None:
     packages_by_module = packages_distributions()
     imported_by_extra: dict[str, set[str]] = {}
-    for path in (ROOT / "swarm").rglob("*.py"):
+    for path in SOURCES:
         extras = (name for top, name in EXTRA_BY_PATH.items() if path.is_relative_to(ROOT / top))
         imported = imported_by_extra.setdefault(next(extras, ""), set())
-        for module in imported_modules(path.read_text()) - STANDARD_MODULES - {"swarm"}:
+        for module in (
+            imported_modules(path.read_text()) - STANDARD_MODULES - {"swarm", "simulator"}
+        ):
             imported.update(map(normalize, packages_by_module.get(module, [module])))
 
     on_nodes = declared(PROJECT["dependencies"])
@@ -54,6 +57,4 @@ def test_declared_packages_are_the_imported_packages() -> None:
 def test_child_processes_import_nothing_from_current_folder() -> None:
     """Without -P, a swarmd that starts in a checkout would run that code, and not its own."""
     unsafe = re.compile(r'sys\.executable,[\s*(]*"-[mc]"')
-    assert [
-        path for path in (ROOT / "swarm").rglob("*.py") if unsafe.search(path.read_text())
-    ] == []
+    assert [path for path in SOURCES if unsafe.search(path.read_text())] == []

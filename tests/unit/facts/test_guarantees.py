@@ -8,7 +8,7 @@ PAGE = (DOCS / "about/guarantees.md").read_text()
 
 
 def test_named_invariants_exist() -> None:
-    code = "".join(path.read_text() for path in (ROOT / "swarm/simulation").rglob("*.py"))
+    code = "".join(path.read_text() for path in (ROOT / "simulator").rglob("*.py"))
     names = re.findall(r'\*("[^"]+")\*', PAGE)
     assert names
     assert [name for name in names if name not in code] == []

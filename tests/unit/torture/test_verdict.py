@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.simulation.linearizability import Op, Operation, Result
+from simulator.linearizability import Op, Operation, Result
 from tests.support.torture.clients import LAST_READER, REGISTERS
 from tests.support.torture.verdict import judge
 

@@ -14,6 +14,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message_factory import GetMessageClass
 
+from simulator.faults.extremes import distort, fill_plausibly
 from swarm import api
 from swarm.api.v1 import control_pb2 as control
 from swarm.api.v1 import dispatcher_pb2 as dispatcher
@@ -21,7 +22,6 @@ from swarm.api.v1 import join_pb2 as join
 from swarm.security.certificates import KeyPair, create_request
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import join_channel, manager_channel
-from swarm.simulation.faults.extremes import distort, fill_plausibly
 
 _CALL_S = 5.0
 # How long to read from a streaming response that never ends.

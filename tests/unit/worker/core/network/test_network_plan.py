@@ -8,15 +8,15 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarm import api
-from swarm.model.scale import Scale
-from swarm.simulation.invariants.walk import (
+from simulator.invariants.walk import (
     OUTSIDE_ADDRESS,
     Outcome,
     RouterFacts,
     walk_from_outside,
     walk_from_task,
 )
+from swarm import api
+from swarm.model.scale import Scale
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, link_device, steps
 from swarm.worker.core.network.plan import Plan

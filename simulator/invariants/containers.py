@@ -1,0 +1,68 @@
+"""Checks that the containers on the machines are what their tasks' specs and statuses say."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from simulator.invariants.mirror import Mirror, task_updates
+from simulator.trace import short_id, state
+from simulator.violation import Violation
+from simulator.world.agent_checks import list_files
+from simulator.world.containers import Container, Containers
+from swarm import api
+from swarm.manager.core.store import StoreChange
+from swarm.model.tasks import is_desired_running, is_terminal
+
+
+class ContainerInvariants:
+    def __init__(self, mirror: Mirror, disk_of: Callable[[str], Containers]) -> None:
+        self._mirror = mirror
+        self._disk_of = disk_of
+
+    def on_start(self, disk: Containers, task_id: str) -> None:
+        task, run = self._mirror.task_by_id[task_id], disk.by_task[task_id].run
+        detail = f"task {short_id(task_id)} of {task.service_name} on {disk.name}"
+        if task.desired_state < api.TASK_STATE_RUNNING or task.node_id != disk.name:
+            raise Violation("a container starts only when its task is due", detail)
+        spec = self._mirror.spec_of(task)
+        wanted = spec.task.container
+        if not (
+            (run.container.image, run.container.stop_signal) == (wanted.image, wanted.stop_signal)
+            and run.resources == spec.task.resources
+            and len(run.files) == len(list_files(wanted))
+            and {port.target for port in run.ports} == {p.target_port for p in spec.endpoint.ports}
+            and set(run.required_volumes) == {one.name for one in task.volumes if one.must_exist}
+        ):
+            raise Violation("a container gets what its spec says", detail)
+
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        for old, new in task_updates(changes):
+            if old.status.state != new.status.state >= api.TASK_STATE_RUNNING:
+                container = self._disk_of(new.node_id).by_task.get(new.id)
+                if container is not None and not _is_true(new, container):
+                    raise Violation(
+                        "a task's status is true",
+                        f"task {short_id(new.id)} is {state(new.status.state)} ({new.status.err}), "
+                        f"but its container is {container.state.name} with {container.exit}",
+                    )
+
+
+def _is_true(task: api.Task, container: Container) -> bool:
+    status, spec = task.status, container.run.container
+    is_fit = container.is_healthy or spec.health_is_advisory or not spec.HasField("health_check")
+    if not is_terminal(task):
+        return container.started is not None and is_fit
+    if status.state == api.TASK_STATE_ORPHANED:
+        return True
+    if status.state == api.TASK_STATE_SHUTDOWN and is_desired_running(task) and not status.err:
+        return False  # Nobody has asked for this end, and the status names no cause.
+    if container.started is None:
+        return status.state != api.TASK_STATE_COMPLETE
+    if container.exit is None or status.never_started:
+        return False
+    code = container.exit.exit_code or 0
+    if status.state == api.TASK_STATE_COMPLETE:
+        return container.exit.exit_code == 0
+    return status.container.exit_code == code and not (
+        is_fit and status.cause == api.TASK_CAUSE_UNHEALTHY
+    )

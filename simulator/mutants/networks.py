@@ -1,0 +1,31 @@
+"""Planted bugs in IP address allocation and routing for overlay networks."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from collections.abc import Set
+
+from simulator.patching import Real, mutant, stub
+from swarm.manager.core.allocator import subnets
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import Element, Fact, Step
+from swarm.worker.core.network.plan import Plan
+from swarm.worker.core.network.router_sync import RouterSync
+
+# With this planted bug, the address pool ignores the nodes' routes.
+stub("pool-ignores-routes", subnets._select_routes, returns=[])
+# With this planted bug, the router takes the traffic of a port that the machine uses.
+stub("machine-port-taken", Plan.set_machine_ports, returns=None)
+
+
+@mutant(facts.steps)
+def elements_before_routes(real: Real, have: Set[Fact], want: Set[Fact]) -> list[Step]:
+    """Plant a bug that adds a task to the load balancer before adding a route to the task."""
+    steps: list[Step] = real(have, want)
+    return sorted(steps, key=lambda step: not any(isinstance(f, Element) for f in step.added))
+
+
+@mutant(RouterSync.request_reconfiguration)
+def outdated_read_not_repeated(real: Real, self: RouterSync) -> None:
+    """Plant a bug that discards a read made with old settings, but doesn't start another."""
+    self._is_read_outdated = True

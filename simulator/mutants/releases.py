@@ -1,0 +1,30 @@
+"""Planted bugs that let a bad release spread."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from typing import Any
+
+from simulator.patching import Real, mutant, stub
+from swarm import api
+from swarm.manager.core.orchestrator import depends_on
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.model import health
+from swarm.model.tasks import SlotKey
+
+
+@mutant(PassContext.target_revision)
+def replacement_gets_newest_spec(real: Real, self: PassContext, key: SlotKey) -> int:
+    """Plant a bug that gives new tasks the newest spec although its update is paused."""
+    service = self.draft.service(key.service_id)
+    return real(self, key) if service is None or service.held else service.task_revision
+
+
+@mutant(depends_on.must_wait)
+def only_first_release_waits(real: Real, view: Any, old: api.Service, *rest: Any) -> bool:
+    """Plant a bug that lets an update of running tasks go ahead without its dependencies."""
+    return old.held and real(view, old, *rest)
+
+
+# This planted bug takes a replica that keeps failing for one that has done its work.
+stub("failing-release-succeeds", health._is_complete, returns=True)

@@ -1,0 +1,226 @@
+"""Runs one simulation, which injects faults, repairs them and waits for the cluster to recover."""
+
+from __future__ import annotations
+
+import gc
+import time
+import traceback
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+from simulator.faults.nemesis import Nemesis
+from simulator.faults.poison import Poison
+from simulator.invariants import CheckedCluster, files, ingress
+from simulator.invariants.access import check_audit_log
+from simulator.invariants.convergence import why_not_converged
+from simulator.invariants.refusals import check_indexes
+from simulator.patching import patched
+from simulator.scenario import Scenario
+from simulator.trace import Trace
+from simulator.violation import Violation
+from simulator.workloads.canaries import CanaryUser
+from simulator.workloads.client import Client
+from simulator.workloads.databases import DatabaseUser, follow_advice
+from simulator.workloads.drills import check_drill
+from simulator.workloads.finishers import CLIENT_WORKLOADS, Finisher
+from simulator.workloads.notices import Receiver
+from simulator.workloads.outcomes import Outcomes
+from simulator.workloads.releases import ReleaseUser
+from simulator.workloads.reports import check_reports
+from simulator.workloads.restores import ClusterBackups
+from simulator.workloads.stack_backups import StackOwner
+from simulator.workloads.standalone import ContainerUser
+from simulator.workloads.transfers import TransferUser
+from simulator.workloads.users import Team
+from simulator.world.loop import spawn
+
+# How long the cluster may take to recover, and how long it must then stay idle (virtual seconds).
+CONVERGE_WITHIN_S = 90.0
+QUIET_S = 3.0
+_POLL_S = 0.25
+_TRACE_LINES = 40
+
+
+@dataclass(slots=True)
+class Result:
+    seed: int
+    virtual_s: float = 0.0
+    cpu_s: float = 0.0
+    events: int = 0
+    faults: dict[str, int] = field(default_factory=dict[str, int])
+    operations: dict[str, int] = field(default_factory=dict[str, int])
+    states: set[int] = field(default_factory=set[int])
+    # Maps each workload to the steps of its story that weren't reached.
+    missed_steps: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
+    invariant: str = ""
+    detail: str = ""
+    trace: list[str] = field(default_factory=list[str])
+    # The hash covers only the lines that were sent to a sink.
+    sha256: str = ""
+
+    @property
+    def failed(self) -> bool:
+        return bool(self.invariant)
+
+
+@contextmanager
+def _deferred_gc() -> Generator[None]:
+    """Defer garbage collection to the end of the block, which saves a quarter of the run time."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        # No collection has run meanwhile, so all new garbage is in the youngest generation.
+        gc.collect(0)
+        gc.enable()
+
+
+@_deferred_gc()
+def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> Result:
+    """Run one scenario and return its result. Send each line of the trace to `sink`."""
+    trace = Trace(sink)
+    result = Result(scenario.seed)
+    began = time.process_time()
+    cluster = CheckedCluster(scenario, trace)
+    nemesis = Nemesis(cluster)
+    try:
+        with patched(Poison(scenario).patches()):
+            _run_scenario(cluster, nemesis)
+    except Violation as violation:
+        result.invariant, result.detail = violation.invariant, violation.detail
+        result.trace = trace.last_lines(_TRACE_LINES)
+        if violation.__cause__ is not None:
+            result.trace += traceback.format_exception(violation.__cause__)[-4:]
+    except Exception as error:
+        error.add_note(f"The simulator has failed in seed {scenario.seed}.")
+        raise
+    result.virtual_s = cluster.loop.now
+    result.events = cluster.invariants.checked
+    result.faults = nemesis.counts
+    result.operations = cluster.invariants.history.counts
+    result.states = cluster.invariants.states.seen
+    result.missed_steps = cluster.stories.missing_by_workload
+    result.cpu_s = time.process_time() - began
+    result.sha256 = trace.sha256
+    return result
+
+
+def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
+    scenario: Scenario = cluster.scenario
+    loop = cluster.loop
+    cluster.start_machines()
+    cluster.invariants.watchers.append(Outcomes(cluster).record_steps)
+    clients = [Client(cluster, number + 1) for number in range(scenario.clients)]
+    for client in clients:
+        spawn(loop, client.run(scenario.fault_period_s))
+    container_user = ContainerUser(cluster)
+    cluster.checks_at_rest.append(container_user.find_problem)
+    if "notices" in scenario.workloads:
+        receiver = Receiver(cluster)
+        cluster.checks_at_rest.append(receiver.find_fault)
+        spawn(loop, receiver.run())
+    backups = ClusterBackups(cluster)
+    if "databases" in scenario.workloads:
+        spawn(loop, backups.run(scenario.fault_period_s))
+    transfer_user = TransferUser(cluster)
+    user_by_workload = {
+        "containers": container_user,
+        "users": Team(cluster),
+        "releases": ReleaseUser(cluster),
+        "canaries": CanaryUser(cluster),
+        "databases": DatabaseUser(cluster),
+        "stack_backups": StackOwner(cluster),
+        "transfers": transfer_user,
+    }
+    users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
+    finishers = [Finisher(cluster, name) for name in CLIENT_WORKLOADS if name in scenario.workloads]
+    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in (*users, *finishers)]
+    spawn(loop, ingress.watch_backends(cluster))
+    spawn(loop, files.watch_usage(cluster))
+    nemesis.start_faults()
+    loop.run_until(scenario.fault_period_s)
+    nemesis.stop_faults()
+
+    def is_busy() -> bool:
+        drains = any(user.changes_nodes for user in (transfer_user, *finishers))
+        return drains or any(client.busy for client in clients)
+
+    awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
+    if scenario.workloads & {"volumes", "databases", "transfers", "stack_backups"}:
+        spawn(loop, follow_advice(cluster, awaited[-1].done))
+    _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
+    if scenario.rebalance_after_ns:
+        _await_last_move(cluster)
+    _stay_quiet(cluster)
+    backups.check_restores()
+    if scenario.has_networks:
+        _restart_idle_agent(cluster)
+    _remove_poisoned(cluster)
+    check_reports(cluster)
+    cluster.invariants.history.check_linearizable()
+    for host in cluster.managers():
+        check_indexes(host.store)
+        check_audit_log(host.store, cluster.invariants.log.accepted_requests)
+    if "drills" in scenario.workloads:
+        check_drill(cluster)
+
+
+def _await_convergence(cluster: CheckedCluster, asked: Callable[[], bool]) -> None:
+    loop = cluster.loop
+    deadline = loop.now + CONVERGE_WITHIN_S
+    problem: str | None = "requests are still pending"
+    while loop.now < deadline:
+        loop.run_until(loop.now + _POLL_S)
+        problem = why_not_converged(cluster) if asked() else "requests are still pending"
+        if problem is None:
+            return
+    raise Violation(
+        "the cluster converges", f"{problem}, {CONVERGE_WITHIN_S:g} s after the last fault"
+    )
+
+
+def _await_last_move(cluster: CheckedCluster) -> None:
+    """Check that rebalancing comes to an end."""
+    loop, moves, began = cluster.loop, cluster.invariants.moves, cluster.loop.now
+    _await_convergence(cluster, lambda: loop.now > max(began, moves.last_move_at) + QUIET_S)
+
+
+def _restart_idle_agent(cluster: CheckedCluster) -> None:
+    """Check that restarting an agent in a stable cluster causes no routing changes."""
+    machines = list(cluster.machines.values())
+    before = sum(machine.router.step_count for machine in machines)
+    restarted = max(machines, key=lambda machine: len(machine.containers.running_ids()))
+    restarted.agent.crash()
+    restarted.start_agent()
+    cluster.loop.run_until(cluster.loop.now + 1.0)
+    _await_convergence(cluster, lambda: True)
+    if count := sum(machine.router.step_count for machine in machines) - before:
+        raise Violation("a restart changes no router", f"{restarted.name} caused {count} steps")
+
+
+def _remove_poisoned(cluster: CheckedCluster) -> None:
+    """Check that a service can be removed even if it makes the reconciler raise exceptions."""
+    leader = cluster.leader()
+    assert leader is not None, "the cluster is at rest"
+    poisoned = [row for row in leader.store.services() if row.HasField("quarantine")]
+    if poisoned:
+        user = Client(cluster, cluster.scenario.clients + 1)
+        removed = spawn(cluster.loop, user.remove_services(poisoned))
+        _await_convergence(cluster, lambda: removed.done.is_set)
+
+
+def _stay_quiet(cluster: CheckedCluster) -> None:
+    """Check that a converged cluster stays converged and appends nothing to its log."""
+    loop, log = cluster.loop, cluster.invariants.log
+    # Let messages that are still in flight arrive first.
+    loop.run_until(loop.now + 1.0)
+    before = log.last_working_index
+    loop.run_until(loop.now + QUIET_S)
+    if log.last_working_index != before:
+        raise Violation(
+            "a reconciler with nothing new proposes nothing",
+            f"entry {log.last_working_index} came after rest at {before}",
+        )
+    if problem := why_not_converged(cluster):
+        raise Violation("the cluster stays converged", problem)

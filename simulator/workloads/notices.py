@@ -1,0 +1,110 @@
+"""Runs the leader's notifier with a receiver that sometimes fails, and checks its messages."""
+
+from __future__ import annotations
+
+from simulator.violation import Violation
+from simulator.world import control
+from simulator.world.cluster import Cluster
+from simulator.world.loop import Wait
+from simulator.world.manager_host import ManagerHost
+from swarm import api
+from swarm.manager.core import events as ev
+from swarm.manager.core.attention.outbox import Message, Outbox
+from swarm.manager.core.attention.problems import kind_of
+from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.store import Ids, View
+from swarm.manager.core.validate import channels, objects
+
+SENT_ONCE = "a notice is repeated only if its leader was lost"
+# Faults last for seconds here, so a problem is reported after a second or two.
+_SPEEDUP = 100
+_PERIOD_S = 0.25
+_FAILURE_SHARE = 0.3
+
+
+class Receiver:
+    """The far end of the cluster's only channel."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.streams.of("notices")
+        self._started: set[tuple[ManagerHost, int]] = set()
+        # Maps the id of each problem that wasn't reported as resolved to its episode, and to the
+        # term of the leader that sent it.
+        self._open: dict[str, tuple[int, int]] = {}
+
+    def run(self) -> control.Steps:
+        """Start a notifier in every manager's process."""
+        while True:
+            for host in self._cluster.managers():
+                if (host, host.epoch) not in self._started:
+                    self._started.add((host, host.epoch))
+                    host.run(self._notify(host))
+            yield _PERIOD_S
+
+    def find_fault(self, leader: ManagerHost) -> str | None:
+        """Return a message if a cluster at rest has a problem that the receiver doesn't know."""
+        current = {problem.id for problem in _list_problems(ProblemTracker(), leader)}
+        told = {n.problem_id for row in leader.store.rows(api.Channel) for n in row.notices}
+        if current == told and current <= self._open.keys():
+            return None
+        return f"the problems are {sorted(current)}, but the receiver has {sorted(self._open)}"
+
+    def _notify(self, host: ManagerHost) -> control.Steps:
+        tracker, outbox = ProblemTracker(), Outbox(_SPEEDUP)
+        while True:
+            yield _PERIOD_S
+            if not (host.responsive and host.live_core.is_leader_ready):
+                continue
+            channel = next(iter(host.store.rows(api.Channel)), None)
+            if channel is None:
+                yield from _commit(host, _create_channel(host.store, _OnlyId()))
+                continue
+            message = outbox.write_message(channel, _list_problems(tracker, host), host.now_ns())
+            if message is None:
+                continue
+            term = host.live_core.consensus.term
+            yield self._rng.uniform(0.01, 0.3)
+            error = self._receive(message, term)
+            row = outbox.record_result(message, error, host.now_ns())
+            if row != channel:
+                yield from _commit(host, objects.replace(row, "notifier"))
+
+    def _receive(self, message: Message, term: int) -> str:
+        is_faulty = self._cluster.loop.now < self._cluster.scenario.fault_period_s
+        if is_faulty and self._rng.random() < _FAILURE_SHARE:
+            return "no answer"
+        self._cluster.note("receiver", message.title)
+        for problem in message.begun:
+            if self._open.get(problem.id) == (problem.episode, term):
+                raise Violation(SENT_ONCE, f"{problem.id} was sent twice in term {term}")
+            self._open[problem.id] = (problem.episode, term)
+            self._cluster.stories.reach("notices", "reported")
+        for notice in message.ended:
+            self._open.pop(notice.problem_id, None)
+            self._cluster.stories.reach("notices", "resolved")
+        return ""
+
+
+def _list_problems(tracker: ProblemTracker, host: ManagerHost) -> list[api.Problem]:
+    """Leave out wrong clocks, which nodes may notice only after the cluster has come to rest."""
+    list(tracker.refresh(host.store, host.now_ns()))
+    return [problem for problem in tracker.list_problems() if kind_of(problem.id) != "clock"]
+
+
+class _OnlyId:
+    def new(self) -> str:
+        return "channel"
+
+
+def _create_channel(view: View, ids: Ids) -> api.Transaction:
+    return channels.create(view, api.CreateChannelRequest(name="ops", url="json://ops"), ids, "ops")
+
+
+def _commit(host: ManagerHost, transaction: api.Transaction) -> control.Steps:
+    """Propose the transaction until it is applied, or until another manager leads."""
+    while host.live_core.is_leader_ready:
+        answer = yield Wait(host.submit_request(lambda token: ev.Propose(token, transaction)))
+        if answer is not None and answer.result is not None:
+            return
+        yield _PERIOD_S

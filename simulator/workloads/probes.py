@@ -1,0 +1,296 @@
+"""Asks a manager what it would let a user do and see, as `--plan` does, and checks each answer.
+
+Nothing is committed, so one user can try hundreds of requests on the cluster as it is now.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
+from functools import partial
+
+from google.protobuf import text_format
+from google.protobuf.message import Message
+
+from simulator.invariants.access import STACKS, TEAM
+from simulator.invariants.rights import (
+    count_spare,
+    may_change,
+    may_write,
+    owns,
+    prefix_of,
+    stack_of,
+)
+from simulator.violation import Violation
+from simulator.workloads import specs
+from swarm import api
+from swarm.manager.core import audit, requests, rights
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate import networks, objects, secrets_configs, service, users, volumes
+from swarm.model.messages import copy_with
+from swarm.model.networks import NONE
+from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.stacks import PROJECT_LABEL, STACK_LABEL
+
+# The team puts this into variables and configs.
+PRIVATE_TEXT = "hunter2"
+ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
+# Services that aren't jobs have fewer replicas than this in total.
+_REPLICAS_MAX = 100
+_BIND_OPTIONS = "{key: 'device' value: '/'}, {key: 'type' value: 'none'}, {key: 'o' value: 'bind'}"
+# These are parts of specs on both sides of each rule. A random stack replaces each $.
+_CONTAINER_SETTINGS = (
+    *("privileged: true", "host_pid: true", "host_ipc: true", "devices {source: '/dev/fuse'}"),
+    *("capability_add: 'SYS_ADMIN'", "capability_add: 'CAP_CHOWN'"),
+    *("oom_score_adj: -1", "oom_score_adj: 1", "ulimits {name: 'nice'}", "ulimits {name: 'core'}"),
+    *("privileges {selinux_disable: true}", "privileges {no_new_privileges: true}"),
+    *(f"sysctls {{key: '{key}' value: '1'}}" for key in ("kernel.shmmax", "net.core.somaxconn")),
+    *("secrets {secret_name: '$_key'}", "configs {config_name: '$_site'}"),
+    *(f"labels {{key: '{key}' value: '$'}}" for key in (PROJECT_LABEL, "com.docker.swarm.x", "x")),
+    "mounts {target: '/v' type: MOUNT_TYPE_BIND source: '/etc'}",
+    "mounts {target: '/v' type: MOUNT_TYPE_TMPFS}",
+    *(
+        f"mounts {{target: '/v' type: MOUNT_TYPE_VOLUME {rest}}}"
+        for rest in (
+            *("", "source: '$_v'", "source: '$_{{.Task.Slot}}'", "source: '${{.Task.Slot}}_v'"),
+            f"source: '$_v' volume_options [{_BIND_OPTIONS}]",
+            f"volume_labels {{key: '{STACK_LABEL}' value: '$'}}",
+        )
+    ),
+)
+_SETTINGS = (
+    *(f"task {{container {{{setting}}}}}" for setting in _CONTAINER_SETTINGS),
+    *(f"task {{log_driver {{name: '{name}'}}}}" for name in ("syslog", "local")),
+    "task {log_driver {name: 'json-file' options {key: 'path' value: '/etc/x'}}}",
+    *(f"task {{networks {{network_id: '{name}'}}}}" for name in ("host", "$_net")),
+    *(f"task {{networks {{network_id: '$_net' aliases: '{name}'}}}}" for name in ("new", "db")),
+    *(
+        f"endpoint {{ports {{target_port: 80 published_port: {number}}}}} "
+        "task {networks {network_id: '$_net'}}"
+        for number in (0, 8999, 9000, 9001, 9002)
+    ),
+    "depends_on {service_name: '$_db'}",
+    f"annotations {{labels {{key: '{STACK_LABEL}' value: '$'}}}}",
+    *(f"replicated_job {{total_completions: {count}}}" for count in (1000, 3000, 5000)),
+)
+# Maps a label of the proxy to whether a deployer may add it to its router. $ is its own stack.
+_IS_FREE_BY_LABEL = {
+    "http.routers.$_new.middlewares=https-redirect": True,
+    "http.routers.$_new.middlewares=$_login": True,
+    "http.routers.$_new.middlewares=other_login": False,
+    "http.routers.$_new.rule=PathPrefix(`/`)": False,
+    "http.middlewares.$_new.retry.attempts=10": True,
+    "http.middlewares.$_new.retry.attempts=11": False,
+    "http.middlewares.other_new.retry.attempts=1": False,
+    "http.middlewares.$_new.redirectregex.regex=a+": True,
+    "http.middlewares.$_new.redirectregex.regex=a{9}": False,
+    "tcp.routers.$_new.rule=HostSNI(`*`)": False,
+}
+
+# A method, its request, and whether the user may call it.
+_Call = tuple[str, Message, bool]
+
+
+class Probes:
+    def __init__(self, store: Store, user: api.User, rng: random.Random) -> None:
+        self._store = store
+        self._user = user
+        self._grants = user.spec
+        self._rng = rng
+        self._ids = requests.RequestIds("probe")
+
+    def check_all(self) -> None:
+        self._try_tokens()
+        own = [name for name in STACKS if owns(self._grants, name)]
+        for setting in _SETTINGS:
+            self._try_setting(self._rng.choice(own), setting)
+        for label in _IS_FREE_BY_LABEL:
+            self._try_proxy_label(self._rng.choice(own), label)
+        self._try_objects()
+        self._try_lists()
+        self._try_audit_log()
+        for method, request, is_allowed in (*self._list_calls(), *self._list_service_calls()):
+            call = partial(rights.check_call, self._store, self._user, method, request)
+            self._expect(request, _find_error(call), is_allowed)
+
+    def _expect(self, request: Message, error: str, is_allowed: bool) -> None:
+        if bool(error) == is_allowed:
+            rule = "an allowed request isn't refused" if error else "a forbidden request is refused"
+            detail = f"{self._grants} sends {type(request).__name__} {request} {error}"
+            raise Violation(rule, " ".join(detail.split()))
+
+    def _try_change(self, build: Callable[[], api.Transaction], is_allowed: bool) -> None:
+        try:
+            transaction = build()
+            requests.check_transaction(self._store, ADMIN, transaction)
+        except InvalidRequest:
+            return  # Nobody could do this now.
+        check = partial(requests.check_transaction, self._store, self._user, transaction)
+        self._expect(transaction, _find_error(check), is_allowed)
+
+    def _try_tokens(self) -> None:
+        store = self._store
+        for user in store.rows(api.User):
+            for token in user.tokens:
+                caller = rights.identify_token(store, token.id)
+                for now_ns in (token.expires_at_ns - 1, token.expires_at_ns):
+                    error = _find_error(partial(rights.user_of, store, caller, now_ns))
+                    self._expect(token, error, now_ns < token.expires_at_ns)
+                revoke = partial(users.remove_token, store, token.id, TEAM)
+                self._try_change(revoke, user.id == self._user.id)
+        promoted = copy_with(self._user)
+        promoted.spec.role = api.USER_ROLE_ADMIN
+        del promoted.tokens[:1]
+        self._try_change(partial(objects.replace, promoted, TEAM), False)
+
+    def _try_setting(self, stack: str, setting: str) -> None:
+        spec = specs.new_spec(f"{stack}_new")
+        spec.ClearField("replicated")
+        text_format.Merge(setting.replace("$", self._rng.choice([stack, *STACKS])), spec)
+        self._try_spec(spec, stack_of(spec.annotations) == stack)
+
+    def _try_proxy_label(self, stack: str, label: str) -> None:
+        spec, domain = specs.new_spec(f"{stack}_new"), self._rng.choice(("a.example", "a.test"))
+        key, _, value = label.replace("$", stack).partition("=")
+        spec.annotations.labels[f"traefik.http.routers.{stack}_new.rule"] = f"Host(`{domain}`)"
+        spec.annotations.labels[f"traefik.{key}"] = value
+        is_granted = any(fnmatchcase(domain, pattern) for pattern in self._grants.domains)
+        self._try_spec(spec, is_granted and _IS_FREE_BY_LABEL[label])
+
+    def _try_spec(self, spec: api.ServiceSpec, is_allowed: bool) -> None:
+        store = self._store
+        if not spec.task.networks:
+            spec.task.networks.add(network_id=NONE)
+        others = (store.current_spec(row.id) for row in store.services())
+        spare = count_spare(self._grants, (spec, *others), len(store.nodes()))
+        if not 0 <= spare < 2 * _REPLICAS_MAX:
+            is_allowed = is_allowed and spare > 0 and may_write(self._grants, spec)
+            self._try_change(partial(service.create, store, spec, self._ids, TEAM), is_allowed)
+
+    def _try_objects(self) -> None:
+        """Create an object of each kind in each stack, and remove the objects that exist."""
+        store, grants, ids = self._store, self._grants, self._ids
+        for name in ("new", *(f"{stack}_new" for stack in STACKS)):
+            named, is_own = api.Annotations(name=name), may_change(grants, prefix_of(name))
+            for kind in (api.SecretSpec, api.ConfigSpec):
+                spec = kind(annotations=named, data=b"x")
+                self._try_change(partial(secrets_configs.create, store, spec, ids, TEAM), is_own)
+            for subnet in ("", "10.77.0.0/24"):
+                network = api.NetworkSpec(annotations=named, subnet=subnet)
+                self._try_change(
+                    partial(networks.create, store, network, ids, TEAM), is_own and not subnet
+                )
+            for options in ({}, {"type": "none", "o": "bind", "device": "/"}):
+                create = partial(
+                    volumes.create, store, api.Volume(name=name, options=options), ids, TEAM
+                )
+                self._try_change(create, is_own and (grants.host_access or not options))
+        for row in (*store.rows(api.Secret), *store.rows(api.Config), *store.rows(api.Network)):
+            is_own = may_change(grants, stack_of(row.spec.annotations))
+            self._try_change(partial(objects.delete_row, row, TEAM), is_own)
+        for node in store.nodes():
+            self._try_change(partial(objects.replace, node, TEAM), False)
+
+    def _list_calls(self) -> Iterator[_Call]:
+        grants = self._grants
+        yield "ListNodes", api.ListNodesRequest(), True
+        yield "ListUsers", api.ListUsersRequest(), False
+        yield "Watch", api.WatchRequest(tables=[api.TABLE_TASK]), True
+        yield "Watch", api.WatchRequest(tables=[api.TABLE_USER]), False
+        yield "PruneImages", api.PruneImagesRequest(), False
+        yield (
+            "Plan",
+            api.PlanRequest(changes=[api.PlannedChange(update_node=api.UpdateNodeRequest())]),
+            False,
+        )
+        yield (
+            "CreateTransfer",
+            api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP),
+            False,
+        )
+        for stack in STACKS:
+            is_own, deploy = may_change(grants, stack), api.DeployStackRequest(name=stack)
+            yield "StackHistory", api.StackHistoryRequest(name=stack), owns(grants, stack)
+            yield "DeployStack", deploy, is_own
+            yield "Plan", api.PlanRequest(changes=[api.PlannedChange(deploy_stack=deploy)]), is_own
+            yield "EndCanaries", api.EndCanariesRequest(stack=stack), is_own
+            yield "TagImage", api.TagImageRequest(target=f"{stack}/web"), is_own
+            yield "PushImage", api.PushImageRequest(reference=f"{stack}.example/web"), False
+            yield (
+                "RemoveVolumes",
+                api.RemoveVolumesRequest(volumes=[api.VolumePlace(name=f"{stack}_v")]),
+                is_own,
+            )
+            yield "ChooseVolumes", api.ChooseVolumesRequest(names=[f"{stack}_v"]), is_own
+            yield "ChooseVolumes", api.ChooseVolumesRequest(service=f"{stack}_db"), is_own
+            backup = api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP)
+            yield "CreateTransfer", copy_with(backup, stack=stack), is_own
+            yield "CreateTransfer", copy_with(backup, volume=f"{stack}_v"), is_own
+            yield "ListBackups", api.ListBackupsRequest(stack=stack, origin="elsewhere"), False
+
+    def _list_service_calls(self) -> Iterator[_Call]:
+        store, grants = self._store, self._grants
+        for row in store.services():
+            stack = stack_of(store.current_spec(row.id).annotations)
+            may_read, is_own = owns(grants, stack), may_change(grants, stack)
+            yield "ServiceLogs", api.ServiceLogsRequest(references=[row.name]), may_read
+            yield "ServiceHistory", api.ServiceHistoryRequest(reference=row.name), may_read
+            yield "Explain", api.ExplainRequest(service=row.name), may_read
+            yield "RemoveService", api.RemoveServiceRequest(reference=row.name), is_own
+            for task in store.tasks_of_service(row.id):
+                yield "Explain", api.ExplainRequest(task=task.id), may_read
+                spec = store.spec(row.id, task.revision) or api.ServiceSpec()
+                runtime = (store.node(task.node_id) or api.Node()).description.engine.runtime
+                is_confined = grants.host_access or runtime != PROCESS_RUNTIME
+                may_enter = is_own and is_confined and may_write(grants, spec)
+                yield "Attach", api.AttachInput(start=api.AttachStart(reference=task.id)), may_enter
+                yield "ReadFiles", api.ReadFilesRequest(task_id=task.id), may_enter
+                yield "ListProcesses", api.ListProcessesRequest(task_id=task.id, ps_args="e"), False
+
+    def _try_lists(self) -> None:
+        store = self._store
+        for config in store.rows(api.Config):
+            self._try_answer(api.ListConfigsResponse(configs=[config]), config.spec.annotations)
+        for row in store.services():
+            spec = store.current_spec(row.id)
+            tasks = [
+                api.TaskView(task=task, spec=store.spec(row.id, task.revision))
+                for task in store.tasks_of_service(row.id)
+            ]
+            watched = api.Object(service_revision=store.revision_row(row.id, row.revision))
+            for answer in (
+                api.ListServicesResponse(services=[api.ServiceView(service=row, spec=spec)]),
+                api.ListTasksResponse(tasks=tasks),
+                api.WatchResponse(events=[api.WatchEvent(object=watched)]),
+            ):
+                self._try_answer(answer, spec.annotations)
+
+    def _try_audit_log(self) -> None:
+        for record in (stored.to_message() for stored in self._store.audit.all_records()):
+            is_own = {owns(self._grants, stack) for stack in record.stacks} == {True}
+            error = "" if audit.may_read(self._user, record) else "the record is hidden"
+            self._expect(record, error, is_own or record.caller.user_id == self._user.id)
+
+    def _try_answer(self, answer: Message, subject: api.Annotations) -> None:
+        whole, name = answer.SerializeToString(), subject.name.encode()
+        list(rights.hide_fields(self._store, self._user, answer))
+        shown = answer.SerializeToString()
+        if owns(self._grants, stack_of(subject)):
+            is_right = len(shown) == len(whole)
+        else:
+            is_right = PRIVATE_TEXT.encode() not in shown and (name in shown) == (name in whole)
+        if not is_right:
+            raise Violation(
+                "a user sees all names, but only its own stacks' details",
+                f"a user of {self._grants.stacks} gets {type(answer).__name__} of {subject.name}",
+            )
+
+
+def _find_error(call: Callable[[], object]) -> str:
+    try:
+        call()
+    except InvalidRequest as error:
+        return error.message
+    return ""

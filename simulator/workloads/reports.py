@@ -1,0 +1,62 @@
+"""Asks a cluster at rest for reports and plans, and compares them with what it really has."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from simulator.invariants.data import SHOWN, check_request
+from simulator.violation import Violation
+from simulator.workloads.probes import ADMIN
+from simulator.world.cluster import Cluster
+from swarm import api
+from swarm.manager.core import requests
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.planning.explanation import explain
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate.service import update
+from swarm.manager.core.volumes.coverage import judge_coverage
+from swarm.model.messages import copy_with
+from swarm.model.modes import is_per_node, with_replicas
+
+
+def check_reports(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    assert leader is not None, "the cluster is at rest"
+    store, now_ns = leader.store, leader.now_ns()
+    running = {key for one in cluster.machines.values() for key in one.containers.running_ids()}
+    for service in store.services():
+        if count := sum(task.id in running for task in store.tasks_of_service(service.id)):
+            answer = explain(store, api.ExplainRequest(service=service.id), now_ns)
+            # A global service also lists the nodes that can't take it.
+            is_waiting = answer.waiting and not is_per_node(store.current_spec(service.id))
+            if (answer.running, answer.wanted) != (count, count) or is_waiting:
+                raise Violation(
+                    "explain agrees with what runs",
+                    f"{service.name} has {count} containers, not {answer.running}/{answer.wanted}",
+                )
+        _plan_harmful_updates(store, service)
+    for record in store.rows(api.VolumeRecord):
+        _check_coverage(cluster, record, judge_coverage(store, record, now_ns))
+
+
+def _plan_harmful_updates(store: Store, service: api.Service) -> None:
+    """Ask for a second writer, for an empty volume and for no volume, as `--plan` would."""
+    spec = store.current_spec(service.id)
+    if not spec.task.container.mounts:
+        return
+    emptied, bare = copy_with(spec), copy_with(spec)
+    emptied.task.container.mounts[0].source = "empty"
+    del bare.task.container.mounts[0]
+    for new in (with_replicas(spec, 2), emptied, bare):
+        with suppress(InvalidRequest):
+            transaction = update(store, service.id, 0, new, "planner")
+            requests.check_transaction(store, ADMIN, transaction)
+            check_request(store, transaction)
+
+
+def _check_coverage(cluster: Cluster, record: api.VolumeRecord, shown: api.Coverage) -> None:
+    status = record.backup
+    listed = cluster.repositories.list_snapshots(status.target_name, status.repository)
+    there = [one.backup.id for one in listed if one.backup.id == status.last.id]
+    if there != list(filter(None, [shown.last.id])):
+        raise Violation(SHOWN, f"{record.id} shows {shown.last.id!r}, and its target has {there}")
