@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.core.raft import Role, Status
-from swarm.manager.core.reconciler import Reconciler
+from swarm.manager.core.consensus.raft import Role, Status
+from swarm.manager.core.leader.reconciler import Reconciler
 from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
 from swarm.manager.garbage import NewRows
 

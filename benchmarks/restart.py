@@ -28,8 +28,8 @@ from benchmarks.cluster import Cluster, NodeProcess, sleeping_service
 from benchmarks.report import OURS, Report, Row, run_benchmark
 from benchmarks.stopped_manager import stopped_manager, write_entries
 from swarm import api
+from swarm.manager.core.controlapi import service
 from swarm.manager.core.store import RandomIds, View, revision_id
-from swarm.manager.core.validate import service
 from swarm.manager.storage.wal_segments import list_segments
 
 _BATCH = 200

@@ -20,7 +20,7 @@ import grpc.aio
 from benchmarks.cluster import wait_until
 from swarm import api
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import Consensus
+from swarm.manager.core.consensus.consensus import Consensus
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import RandomIds
 from swarm.manager.manager import Manager, RemovedFromCluster

@@ -17,11 +17,11 @@ from ipaddress import IPv4Address
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core import requests
-from swarm.manager.core.consensus import storage_from
+from swarm.manager.core.consensus.consensus import storage_from
+from swarm.manager.core.controlapi import cluster, networks, node, service, stack
+from swarm.manager.core.requests import requests
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.validate import cluster, networks, node, service, stack
 from swarm.manager.garbage import NewRows, freeze_heap, gc_paused
 from swarm.model.units import NS_PER_SECOND
 

@@ -11,7 +11,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from swarm.manager.core.reconciler import Budget
+from swarm.manager.core.leader.reconciler import Budget
 from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
 from swarm.model.scale import Scale

@@ -21,7 +21,7 @@ from swarm.node.main import command as swarmd
 
 SOURCE = Path(__file__).resolve().parent.parent / "swarm"
 # These packages are skipped, because their strings are generated or meant for developers.
-_NOT_FOR_USERS = ("api/v1", "manager/core/raft")
+_NOT_FOR_USERS = ("api/v1", "manager/core/consensus/raft")
 # String arguments of these functions are not user-facing messages.
 _OTHER_CALLS = {
     "AssertionError", "LazyCommand", "NotImplementedError", "TypeVar", "cast", "compile", "debug",

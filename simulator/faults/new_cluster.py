@@ -18,8 +18,8 @@ from simulator.world import control
 from simulator.world.loop import spawn
 from simulator.world.manager_host import ManagerHost
 from swarm import api
-from swarm.manager.core import recovery
-from swarm.manager.core.raft import MemoryStorage
+from swarm.manager.core.cluster import recovery
+from swarm.manager.core.consensus.raft import MemoryStorage
 
 _CONNECT_S = 0.5
 _NOTHING = (0, 0)

@@ -7,9 +7,9 @@ from simulator.invariants import CheckedCluster
 from simulator.workloads.client import Client
 from simulator.world import control
 from swarm import api
+from swarm.manager.core.controlapi import roots, stolen
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import roots, stolen
 
 
 class RootFaults:

@@ -6,8 +6,8 @@ from simulator.world import control
 from simulator.world.cluster import Cluster
 from simulator.world.loop import Wait
 from swarm import api
+from swarm.manager.core.controlapi import node
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import node
 from swarm.model.networks import DEFAULT_DATA_PATH_PORT
 from swarm.worker.core.network.reservations import Published
 

@@ -49,8 +49,8 @@ from simulator.world.routers import Router
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import AppliedEntry
-from swarm.manager.core.recovery import NewCluster
+from swarm.manager.core.cluster.recovery import NewCluster
+from swarm.manager.core.consensus.consensus import AppliedEntry
 from swarm.manager.core.store import Store, StoreChange, View
 from swarm.worker.runtime.port import TaskRun
 

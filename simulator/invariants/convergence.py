@@ -17,7 +17,7 @@ from simulator.trace import short_id, state
 from simulator.world.containers import JOB_IMAGE, Containers
 from simulator.world.manager_host import ManagerHost
 from swarm import api
-from swarm.manager.core.raft.storage import NO_LIMIT
+from swarm.manager.core.consensus.raft.storage import NO_LIMIT
 from swarm.manager.core.store import Store, View
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, replicas_of

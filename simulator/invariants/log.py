@@ -13,9 +13,9 @@ from simulator.violation import Violation
 from simulator.world.manager_host import ManagerHost
 from swarm import api
 from swarm.manager.core import effects as fx
-from swarm.manager.core.consensus import AppliedEntry
-from swarm.manager.core.raft.tracker import TrackerConfig
-from swarm.manager.core.recovery import NewCluster
+from swarm.manager.core.cluster.recovery import NewCluster
+from swarm.manager.core.consensus.consensus import AppliedEntry
+from swarm.manager.core.consensus.raft.tracker import TrackerConfig
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.kinds import TABLES

@@ -10,8 +10,8 @@ from simulator.violation import Violation
 from simulator.world.manager_host import ManagerHost
 from swarm import api
 from swarm.manager.core import effects as fx
-from swarm.manager.core.raft import Role
-from swarm.manager.core.raft.tracker import TrackerConfig
+from swarm.manager.core.consensus.raft import Role
+from swarm.manager.core.consensus.raft.tracker import TrackerConfig
 from swarm.manager.core.state_machine import ManagerCore
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from simulator.violation import Violation
 from simulator.world.control import Done, Outcome, Refused
 from swarm import api
-from swarm.manager.core.consensus import AppliedEntry
+from swarm.manager.core.consensus.consensus import AppliedEntry
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.kinds import TABLES, StoreObject
 

@@ -7,7 +7,7 @@ keep the number of states small, lags are capped at 8 and the managers' identiti
 from __future__ import annotations
 
 from simulator.world.manager_host import ManagerHost
-from swarm.manager.core.raft import Role
+from swarm.manager.core.consensus.raft import Role
 from swarm.manager.core.state_machine import ManagerCore
 
 _LAG_MAX = 8

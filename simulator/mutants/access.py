@@ -7,7 +7,7 @@ from typing import Any
 
 from simulator.patching import Real, mutant
 from swarm import api
-from swarm.manager.core.rights import transactions
+from swarm.manager.core.requests.rights import transactions
 from swarm.manager.core.store import Store, View
 
 

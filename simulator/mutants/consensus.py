@@ -9,13 +9,13 @@ from simulator.patching import Real, mutant
 from simulator.world.disk import Disk
 from swarm import api
 from swarm.manager.core import effects as fx
-from swarm.manager.core.consensus import Consensus
-from swarm.manager.core.raft import RawNode, Ready, Role
-from swarm.manager.core.raft.election import handle_vote_request
-from swarm.manager.core.raft.log import RaftLog
-from swarm.manager.core.raft.quorum import MajorityConfig, VoteResult
-from swarm.manager.core.raft.raft import NOBODY, Raft
-from swarm.manager.core.raft.tracker import ProgressTracker
+from swarm.manager.core.consensus.consensus import Consensus
+from swarm.manager.core.consensus.raft import RawNode, Ready, Role
+from swarm.manager.core.consensus.raft.election import handle_vote_request
+from swarm.manager.core.consensus.raft.log import RaftLog
+from swarm.manager.core.consensus.raft.quorum import MajorityConfig, VoteResult
+from swarm.manager.core.consensus.raft.raft import NOBODY, Raft
+from swarm.manager.core.consensus.raft.tracker import ProgressTracker
 
 
 @mutant(Disk.persist)

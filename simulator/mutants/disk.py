@@ -11,7 +11,7 @@ from simulator.patching import Real, mutant, stub
 from simulator.world.disk import Disk
 from simulator.world.manager_host import ManagerHost
 from swarm import api
-from swarm.manager.core.raft import MemoryStorage
+from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.storage import wal_records
 from swarm.manager.storage.wal import Wal
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from simulator.faults import hostile
 from simulator.patching import Real, mutant, stub
+from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.core.quarantine import Guard
-from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.model import limits
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from simulator.patching import Real, mutant
 from swarm import api
-from swarm.manager.core import requests
 from swarm.manager.core.errors import rejection_error
+from swarm.manager.core.requests import requests
 from swarm.manager.core.store import Store
 
 

@@ -8,9 +8,9 @@ from typing import Any
 from simulator.patching import Real, mutant, stub
 from swarm import api
 from swarm.manager.core import effects as fx
-from swarm.manager.core.consensus import Consensus
+from swarm.manager.core.consensus.consensus import Consensus
 from swarm.manager.core.dispatcher.reports import supersedes
-from swarm.manager.core.leadership import Leadership
+from swarm.manager.core.leader.leadership import Leadership
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import store as store_module

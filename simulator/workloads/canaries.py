@@ -16,8 +16,8 @@ from simulator.world import control
 from simulator.world.cluster import Cluster
 from simulator.world.containers import BROKEN_IMAGE
 from swarm import api
+from swarm.manager.core.controlapi import canaries
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import canaries
 from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
 from swarm.model.units import NS_PER_SECOND
 

@@ -19,8 +19,8 @@ from simulator.workloads.inspections import inspect_cluster
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE, LONG_GRACE_S
 from swarm import api
+from swarm.manager.core.controlapi import node, objects, service, volume_choices
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import node, objects, service, volume_choices
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node, with_replicas
 from swarm.model.settings import MULTI_WRITER, REBALANCE, SCHEDULE, has_schedule

@@ -13,8 +13,8 @@ from simulator.workloads.pursuit import HAS_EFFECT, OVERTIME_S, running_tasks, w
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from swarm import api
+from swarm.manager.core.controlapi import networks, resolve
 from swarm.manager.core.store import Ids, StoreChange, View
-from swarm.manager.core.validate import networks, resolve
 from swarm.model import settings
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_SECOND

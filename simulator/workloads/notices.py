@@ -12,8 +12,8 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.attention.outbox import Message, Outbox
 from swarm.manager.core.attention.problems import kind_of
 from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.controlapi import channels, objects
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import channels, objects
 
 SENT_ONCE = "a notice is repeated only if its leader was lost"
 # Faults last for seconds here, so a problem is reported after a second or two.

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from simulator.world import control
 from swarm import api
+from swarm.manager.core.controlapi import networks
 from swarm.manager.core.store import View
-from swarm.manager.core.validate import networks
 from swarm.model.modes import is_job
 
 # This network has so few addresses that they are soon reused and sometimes run out.

@@ -25,10 +25,17 @@ from simulator.invariants.rights import (
 from simulator.violation import Violation
 from simulator.workloads import specs
 from swarm import api
-from swarm.manager.core import audit, requests, rights
+from swarm.manager.core.controlapi import (
+    networks,
+    objects,
+    secrets_configs,
+    service,
+    users,
+    volumes,
+)
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.requests import audit, requests, rights
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import networks, objects, secrets_configs, service, users, volumes
 from swarm.model.messages import copy_with
 from swarm.model.networks import NONE
 from swarm.model.runtimes import PROCESS_RUNTIME

@@ -18,8 +18,8 @@ from simulator.world import control
 from simulator.world.cluster import Cluster
 from simulator.world.containers import BROKEN_IMAGE, JOB_IMAGE
 from swarm import api
+from swarm.manager.core.controlapi import releases, stack, stack_rollback
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import releases, stack, stack_rollback
 from swarm.model.units import NS_PER_SECOND
 
 _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"

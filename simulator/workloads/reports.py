@@ -9,11 +9,11 @@ from simulator.violation import Violation
 from simulator.workloads.probes import ADMIN
 from simulator.world.cluster import Cluster
 from swarm import api
-from swarm.manager.core import requests
+from swarm.manager.core.controlapi.service import update
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
+from swarm.manager.core.requests import requests
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate.service import update
 from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_per_node, with_replicas

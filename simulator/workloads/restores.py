@@ -10,7 +10,7 @@ from simulator.violation import Violation
 from simulator.world import control
 from simulator.world.cluster import Cluster
 from swarm import api
-from swarm.manager.core import recovery
+from swarm.manager.core.cluster import recovery
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler.nodes import count_nodes

@@ -23,10 +23,10 @@ from simulator.workloads.transfers import (
 from simulator.world import control
 from simulator.world.loop import Wait, spawn
 from swarm import api
+from swarm.manager.core.controlapi import backup_targets, objects, resolve, transfers
+from swarm.manager.core.controlapi.stack_backups import find_origins, new_stack_backup
+from swarm.manager.core.controlapi.stack_restores import new_stack_restore, new_stack_undo
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import backup_targets, objects, resolve, transfers
-from swarm.manager.core.validate.stack_backups import find_origins, new_stack_backup
-from swarm.manager.core.validate.stack_restores import new_stack_restore, new_stack_undo
 from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
 

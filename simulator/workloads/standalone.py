@@ -10,9 +10,9 @@ from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE
 from simulator.world.manager_host import ManagerHost
 from swarm import api
+from swarm.manager.core.controlapi import containers, service
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import containers, service
 from swarm.model.containers import is_container, is_stopped, new_container_spec
 from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND

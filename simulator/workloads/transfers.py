@@ -13,8 +13,8 @@ from simulator.workloads.pursuit import HAS_EFFECT, must_succeed, next_steps, wa
 from simulator.world import control
 from simulator.world.loop import Wait, spawn
 from swarm import api
+from swarm.manager.core.controlapi import backup_targets, objects, resolve, service, transfers
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import backup_targets, objects, resolve, service, transfers
 from swarm.model.messages import copy_with
 from swarm.model.modes import with_replicas
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE

@@ -14,8 +14,8 @@ from simulator.world.agent_checks import SECRET_MARK
 from simulator.world.cluster import Cluster
 from simulator.world.loop import Wait, spawn
 from swarm import api
+from swarm.manager.core.controlapi import objects, resolve, service, stack, users
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import objects, resolve, service, stack, users
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.networks import NONE
 from swarm.model.settings import SCHEDULE

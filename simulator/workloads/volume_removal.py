@@ -7,9 +7,9 @@ import random
 from simulator.violation import Violation
 from simulator.world import control
 from swarm import api
+from swarm.manager.core.controlapi import volumes
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import View
-from swarm.manager.core.validate import volumes
 from swarm.model.tasks import is_terminal
 from swarm.worker.core import events
 

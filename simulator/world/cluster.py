@@ -20,12 +20,12 @@ from simulator.world.roots import FIRST_ROOT
 from simulator.world.routers import Router
 from simulator.world.stories import Stories
 from swarm import api
-from swarm.manager.core.consensus import AppliedEntry, Timing
+from swarm.manager.core.cluster.recovery import NewCluster
+from swarm.manager.core.consensus.consensus import AppliedEntry, Timing
+from swarm.manager.core.controlapi import cluster as bootstrap
 from swarm.manager.core.effects import Effect
 from swarm.manager.core.events import Event
-from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store, View
-from swarm.manager.core.validate import cluster as bootstrap
 from swarm.worker.runtime.port import TaskRun
 
 

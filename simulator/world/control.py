@@ -1,6 +1,6 @@
 """The simulated counterpart of the gRPC control API in `swarm.manager.api`.
 
-Both use the routing and retry logic in `swarm.manager.core.requests`.
+Both use the routing and retry logic in `swarm.manager.core.requests.requests`.
 """
 
 from __future__ import annotations
@@ -14,9 +14,14 @@ from simulator.world.loop import Signal, Wait, first_of
 from simulator.world.manager_host import ManagerHost
 from swarm import api
 from swarm.manager.core import events as ev
-from swarm.manager.core import requests
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
-from swarm.manager.core.requests import LEADER_POLL_S, ForwardToLeader, HandleLocally, Route
+from swarm.manager.core.requests import requests
+from swarm.manager.core.requests.requests import (
+    LEADER_POLL_S,
+    ForwardToLeader,
+    HandleLocally,
+    Route,
+)
 from swarm.manager.core.store import Ids, View
 from swarm.manager.errors import Unavailable
 

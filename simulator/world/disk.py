@@ -15,9 +15,9 @@ from simulator.world.filesystem import FileSystem, PowerCut
 from simulator.world.loop import Loop, Restartable, Signal
 from swarm import api
 from swarm.host.disk import CorruptFileError, FatalDiskError, NoSpaceError
+from swarm.manager.core.cluster.recovery import NewCluster
+from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.core.effects import Persist
-from swarm.manager.core.raft import MemoryStorage
-from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Restoration, Store
 from swarm.manager.storage.raft_files import DISK_SPACE_RETRY_S, RaftFiles, WriteBatcher
 from swarm.manager.storage.wal_records import Scan, scan

@@ -22,8 +22,8 @@ from simulator.world.manager_host import ManagerHost
 from simulator.world.routers import Router
 from swarm import api
 from swarm.manager.core import events as ev
+from swarm.manager.core.controlapi.node import join, new_node
 from swarm.manager.core.store import View
-from swarm.manager.core.validate.node import join, new_node
 from swarm.model.host_access import KINDS
 from swarm.model.messages import copy_with
 from swarm.model.roots import root_id_of, trusted_roots

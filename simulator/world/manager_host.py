@@ -15,9 +15,9 @@ from swarm import api
 from swarm.host.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import AppliedEntry
-from swarm.manager.core.membership import admission
-from swarm.manager.core.raft import MemoryStorage
+from swarm.manager.core.cluster import admission
+from swarm.manager.core.consensus.consensus import AppliedEntry
+from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store
 

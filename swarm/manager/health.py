@@ -13,7 +13,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
-from swarm.manager.core.raft.ready import Role
+from swarm.manager.core.consensus.raft.ready import Role
 from swarm.manager.manager import Manager
 
 _PERIOD_S = 1.0

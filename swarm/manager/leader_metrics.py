@@ -13,7 +13,7 @@ from prometheus_client import Metric
 from swarm import api
 from swarm.host.background import cooperative_iter
 from swarm.host.metrics import Definition, MetricGroup
-from swarm.manager.core.raft import Status
+from swarm.manager.core.consensus.raft import Status
 from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
 from swarm.manager.core.volumes.coverage import judge_service_coverage

@@ -22,9 +22,9 @@ from swarm.host.disk import NoSpaceError
 from swarm.manager.audit_logger import AuditLogger
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.event_history import EventHistory
-from swarm.manager.core.membership import admission
-from swarm.manager.core.raft.errors import RaftCorrupt
+from swarm.manager.core.cluster import admission
+from swarm.manager.core.consensus.raft.errors import RaftCorrupt
+from swarm.manager.core.controlapi.events.event_history import EventHistory
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.objects import UnknownOperation, replacement_of

@@ -342,7 +342,7 @@ class FieldLimits:
     # The maximum number of entries in all lists and maps together, because lists can be nested.
     items_total: int
     # If True, numbers must be non-negative and ports must be at most 65535. This is off for user
-    # input, because `swarm.manager.core.validate` gives better error messages.
+    # input, because `swarm.manager.core.controlapi` gives better error messages.
     strict_numbers: bool = False
     # Length limits for specific text fields, keyed by field name or by "Message.field".
     text_lengths: dict[str, int] = field(default_factory=dict[str, int])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 
 from swarm import api
 
@@ -15,6 +16,17 @@ MANAGERS_TRAILER = "swarm-managers-bin"
 
 _PEM_END = b"-----END CERTIFICATE-----\n"
 _ID_LENGTH = 32
+
+
+@dataclass(frozen=True, slots=True)
+class NewRoot:
+    """A new root, the same root signed by the current one, and join tokens for it."""
+
+    certificate_pem: bytes
+    cross_certificate_pem: bytes
+    key_pem: bytes = field(repr=False)
+    worker_token: str = field(repr=False)
+    manager_token: str = field(repr=False)
 
 
 def root_id_of(certificate_pem: bytes) -> str:

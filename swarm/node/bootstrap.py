@@ -18,11 +18,11 @@ from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.routes import read_routes
 from swarm.manager.api.join import renew_certificate
 from swarm.manager.api.roots import create_next_root
-from swarm.manager.core import recovery
-from swarm.manager.core.recovery import NewCluster, NothingToRecover
+from swarm.manager.core.cluster import recovery
+from swarm.manager.core.cluster.recovery import NewCluster, NothingToRecover
+from swarm.manager.core.controlapi import cluster
+from swarm.manager.core.controlapi.node import new_node
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.validate import cluster
-from swarm.manager.core.validate.node import new_node
 from swarm.manager.storage.raft_disk import Opened, RaftDisk
 from swarm.model.features import FEATURE_LEVEL
 from swarm.model.generic_resources import parse_generic_resources

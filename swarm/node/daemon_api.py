@@ -18,8 +18,8 @@ from swarm.images.layout import Layout
 from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS
 from swarm.manager.api.callers import identify_call
 from swarm.manager.api.interceptor import Context
+from swarm.manager.core.cluster.recovery import NothingToRecover
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
-from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError

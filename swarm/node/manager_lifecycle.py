@@ -21,7 +21,7 @@ from enum import Enum, auto
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background
-from swarm.manager.core.recovery import NothingToRecover
+from swarm.manager.core.cluster.recovery import NothingToRecover
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.manager import RemovedFromCluster
 from swarm.manager.storage.raft_disk import RaftDisk

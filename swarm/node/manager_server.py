@@ -30,7 +30,7 @@ from swarm.manager.api.roots import offer_token_update
 from swarm.manager.attach import AttachBroker
 from swarm.manager.attention.monitor import ProblemMonitor
 from swarm.manager.attention.notifier import Notifier
-from swarm.manager.core.consensus import Timing
+from swarm.manager.core.consensus.consensus import Timing
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import RandomIds
 from swarm.manager.errors import Unavailable

@@ -19,8 +19,8 @@ from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import COPY_BYTES, ImageDamaged, Layout
-from swarm.manager.core.recovery import choose_backup
-from swarm.manager.core.validate.backup_targets import check_keys, check_s3_location
+from swarm.manager.core.cluster.recovery import choose_backup
+from swarm.manager.core.controlapi.backup_targets import check_keys, check_s3_location
 from swarm.manager.storage.backup import Backup, BackupReader
 from swarm.model.transfers import STATE_REPOSITORY
 from swarm.node.errors import NodeError

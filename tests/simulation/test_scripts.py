@@ -29,9 +29,9 @@ from simulator.world.control import Change, Steps
 from simulator.world.loop import Wait, spawn
 from simulator.world.machine import ADDRESSES, Machine
 from swarm import api
+from swarm.manager.core.controlapi import networks, service
+from swarm.manager.core.controlapi.transfers import new_move
 from swarm.manager.core.store import snapshot
-from swarm.manager.core.validate import networks, service
-from swarm.manager.core.validate.transfers import new_move
 from swarm.model.containers import new_container_spec
 from swarm.model.features import FEATURE_LEVEL
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX

@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.manager.core.controlapi import visible_data
 from swarm.manager.core.transfers import backups, outcomes
-from swarm.manager.core.validate import visible_data
 from swarm.manager.core.volumes import anonymous
 from tests.support.stories.backups import BackupLostError
 from tests.support.stories.cluster import DAY_S, StoryCluster

@@ -11,9 +11,9 @@ from swarm.host.background import cancel_and_wait
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.attach import AttachBroker
-from swarm.manager.core import rights
+from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
-from swarm.manager.core.validate import resolve
+from swarm.manager.core.requests import rights
 from swarm.model.tasks import is_desired_running, is_terminal
 
 # How long to wait for any remaining output after a task has ended.

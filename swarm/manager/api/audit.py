@@ -11,7 +11,7 @@ from swarm import api
 from swarm.host.background import Background, cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core import audit, rights
+from swarm.manager.core.requests import audit, rights
 from swarm.manager.core.store.audit import author_of
 from swarm.manager.errors import Unavailable
 

@@ -12,14 +12,14 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader, slow_on_leader
-from swarm.manager.core import rights
+from swarm.manager.core.controlapi import backup_targets, objects, resolve, series, stack_backups
+from swarm.manager.core.controlapi.transfers import Subject
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
-from swarm.manager.core.requests import RequestIds
-from swarm.manager.core.rights.callers import is_admin
+from swarm.manager.core.requests import rights
+from swarm.manager.core.requests.requests import RequestIds
+from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.store import is_down, redacted
 from swarm.manager.core.transfers.steps import open_as_owner
-from swarm.manager.core.validate import backup_targets, objects, resolve, series, stack_backups
-from swarm.manager.core.validate.transfers import Subject
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.coverage import judge_coverage, judge_state_coverage
 from swarm.manager.image_nodes import ImageNodes

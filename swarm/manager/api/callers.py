@@ -7,7 +7,7 @@ from urllib.parse import unquote
 from swarm import api
 from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
-from swarm.manager.core import rights
+from swarm.manager.core.requests import rights
 from swarm.manager.core.store import View
 from swarm.model.acting import ACTS_AS, ACTS_FOR, Visitor, describe_author, is_valid_name
 from swarm.security.certificates import Role

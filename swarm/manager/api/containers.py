@@ -15,8 +15,8 @@ from swarm.manager.agents import Agents
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.requests import on_leader
+from swarm.manager.core.controlapi import containers, images, objects
 from swarm.manager.core.errors import FailedPrecondition
-from swarm.manager.core.validate import containers, images, objects
 from swarm.manager.image_nodes import Upload
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message

@@ -11,12 +11,12 @@ from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
-from swarm.manager.core import image_names
+from swarm.manager.core.controlapi.unused_images import release
 from swarm.manager.core.dispatcher.image_peers import find_pull_peers, has_task_with
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.events import LargeMessageSent
-from swarm.manager.core.validate.unused_images import release
+from swarm.manager.core.store import image_names
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker

@@ -8,8 +8,8 @@ from itertools import islice
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.cluster_events import events_of
-from swarm.manager.core.event_history import EventCounter
+from swarm.manager.core.controlapi.events.cluster_events import events_of
+from swarm.manager.core.controlapi.events.event_history import EventCounter
 from swarm.manager.core.store import StoreChange
 from swarm.manager.errors import Unavailable
 from swarm.manager.watches import Watch

@@ -17,7 +17,7 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.manager.api.callers import FORWARDED_FOR, CallContext
 from swarm.manager.api.calls import CallStream
-from swarm.manager.core import requests
+from swarm.manager.core.requests import requests
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.model.rejections import NO_LONGER_A_MANAGER

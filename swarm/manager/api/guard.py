@@ -1,7 +1,7 @@
 """Applies users' rights to every call of the control API (decision 63).
 
 The socket, TLS and `Control.Calls` all reach the API's methods through `GuardedControl`. It decides
-nothing itself, and asks `core/rights/`. Changes are checked once more, in `core/requests.py`.
+nothing itself, and asks `core/requests/rights/`. Changes are checked once more, in `core/requests/requests.py`.
 """
 
 import asyncio
@@ -20,8 +20,8 @@ from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS, p
 from swarm.manager.api.callers import CallContext, identify_call
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.interceptor import Check, Context
-from swarm.manager.core import audit, rights
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, Refused
+from swarm.manager.core.requests import audit, rights
 from swarm.manager.errors import Unavailable
 from swarm.model.messages import copy_with
 from swarm.security.certificates import Role

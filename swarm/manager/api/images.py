@@ -13,11 +13,11 @@ from swarm import api
 from swarm.host.background import prepend
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core import image_names
+from swarm.manager.core.controlapi import images
+from swarm.manager.core.controlapi.images import Removal
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import image_names
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import images
-from swarm.manager.core.validate.images import Removal
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes, Upload
 

@@ -19,11 +19,11 @@ from swarm.api.v1.join_pb2_grpc import CertificatesServicer, JoinServicer, JoinS
 from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.data_paths import data_path_port
+from swarm.manager.core.allocator.data_paths import data_path_port
+from swarm.manager.core.controlapi import node
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View, precondition
-from swarm.manager.core.validate import node
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.probes import send_probes

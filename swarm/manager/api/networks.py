@@ -7,8 +7,8 @@ from swarm import api
 from swarm.manager.agents import Agents, examine_networks
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.network_diagnosis import list_conflicts, list_faults
-from swarm.manager.core.validate import networks, resolve
+from swarm.manager.core.controlapi import networks, resolve
+from swarm.manager.core.controlapi.network_diagnosis import list_conflicts, list_faults
 from swarm.model.networks import predefined_networks
 
 

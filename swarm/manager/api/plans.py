@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core import rights
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.requests import rights
 from swarm.manager.rehearsals import Rehearsals
 
 

@@ -10,9 +10,9 @@ from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.attention.monitor import ProblemMonitor
 from swarm.manager.attention.sender import check_url, send_message
 from swarm.manager.core.attention.problems import DRILL, kind_of
+from swarm.manager.core.controlapi import channels, resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import redacted
-from swarm.manager.core.validate import channels, resolve
 from swarm.model.limits import PROBLEMS_MAX
 
 # The dashboard should show a problem about as soon as it shows the change that caused it.

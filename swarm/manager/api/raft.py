@@ -10,8 +10,8 @@ from swarm.api.v1.raft_pb2_grpc import RaftServicer
 from swarm.host.disk import NoSpaceError
 from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
+from swarm.manager.core.cluster import admission
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.membership import admission
 from swarm.manager.core.store import Restoration, Store, View
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.errors import Unavailable

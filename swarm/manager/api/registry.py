@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core import image_names
+from swarm.manager.core.controlapi import registry
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import registry
+from swarm.manager.core.store import image_names
 from swarm.model.roots import cross_certificates
 from swarm.security.certificates import KeyPair, issue_registry_certificate
 from swarm.security.errors import SecurityError

@@ -12,11 +12,11 @@ from swarm import api
 from swarm.host.uninterrupted import uninterrupted
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import Forwarding, Request, Response
-from swarm.manager.core import requests, rights
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.data_warnings import warn_of_data
+from swarm.manager.core.requests import requests, rights
 from swarm.manager.core.store import Ids, Store, redacted
 from swarm.manager.core.store.kinds import Row, StoreObject
-from swarm.manager.core.validate import objects, resolve
-from swarm.manager.core.validate.data_warnings import warn_of_data
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.model.limits import REPOSITORY_WORK_S_MAX

@@ -6,11 +6,12 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
+from swarm.manager.core.controlapi import stolen
+from swarm.manager.core.controlapi.roots import begin_rotation, is_leaving
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.store import View
-from swarm.manager.core.validate import stolen
-from swarm.manager.core.validate.roots import NewRoot, begin_rotation, is_leaving
 from swarm.model import roots
+from swarm.model.roots import NewRoot
 from swarm.security.certificates import KeyPair, create_root, cross_sign
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.tokens import generate_token

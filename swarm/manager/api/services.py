@@ -8,13 +8,13 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
-from swarm.manager.core.requests import RequestIds
+from swarm.manager.core.controlapi import objects, resolve, service
+from swarm.manager.core.controlapi.node_support import why_no_network
+from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
 from swarm.manager.core.store import redacted
 from swarm.manager.core.store.kinds import by_port_fault
-from swarm.manager.core.validate import objects, resolve, service
-from swarm.manager.core.validate.node_support import why_no_network
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.defaults import REPLICAS
 from swarm.model.limits import UNSHORTENED_SPEC_BYTES_MAX

@@ -5,12 +5,12 @@ import time
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.requests import RequestIds
-from swarm.manager.core.validate import canaries, releases, stack, stack_rollback
-from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_services
-from swarm.manager.core.validate.node_support import warn_of_missing_names
-from swarm.manager.core.validate.release_result import specs_of
-from swarm.manager.core.validate.service import find_warnings_of_all
+from swarm.manager.core.controlapi import canaries, releases, stack, stack_rollback
+from swarm.manager.core.controlapi.ambiguous_names import warn_of_unselected_services
+from swarm.manager.core.controlapi.node_support import warn_of_missing_names
+from swarm.manager.core.controlapi.release_result import specs_of
+from swarm.manager.core.controlapi.service import find_warnings_of_all
+from swarm.manager.core.requests.requests import RequestIds
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.defaults import REPLICAS
 from swarm.model.login import restrict_to_registry

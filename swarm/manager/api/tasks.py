@@ -14,9 +14,9 @@ from swarm.manager.agents import Usages
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.api.views import task_view
+from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import View
-from swarm.manager.core.validate import resolve
 from swarm.manager.logs import Backlog, LogBroker
 from swarm.model.limits import (
     LISTED_LABELS_BYTES_MAX,

@@ -10,11 +10,11 @@ from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.backup_targets import BackupTargetMethods
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, on_leader, slow_on_leader
+from swarm.manager.core.controlapi import objects, stack_backups, stack_restores, transfers
 from swarm.manager.core.errors import FailedPrecondition
-from swarm.manager.core.requests import RequestIds
+from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.store import Ids, View, is_down
 from swarm.manager.core.transfers.turns import parts_of, waits_for
-from swarm.manager.core.validate import objects, stack_backups, stack_restores, transfers
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.groups import Group, group_of

@@ -1,8 +1,8 @@
 """API views of stored objects, with computed fields added and secret fields removed."""
 
 from swarm import api
-from swarm.manager.core.criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.orchestrator.depends_on import describe_wait, is_migration, waited_for
+from swarm.manager.core.orchestrator.health_criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, redacted
 from swarm.manager.core.transfers.drains import find_unmoved

@@ -8,9 +8,9 @@ from swarm import api
 from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
+from swarm.manager.core.controlapi import volume_choices, volumes
 from swarm.manager.core.store import is_down
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import volume_choices, volumes
 from swarm.manager.core.volumes.anonymous import alias_of
 
 

@@ -12,7 +12,7 @@ from swarm.manager.attention.monitor import ProblemMonitor
 from swarm.manager.attention.sender import send_message
 from swarm.manager.core.attention.outbox import Message, Outbox
 from swarm.manager.core.attention.problems import DRILL, problem_without_leader
-from swarm.manager.core.validate import objects
+from swarm.manager.core.controlapi import objects
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 

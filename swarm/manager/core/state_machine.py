@@ -12,15 +12,15 @@ from google.protobuf.message import Message
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import AppliedEntry, Consensus, EntryTooLarge, Timing
+from swarm.manager.core.consensus.consensus import AppliedEntry, Consensus, EntryTooLarge, Timing
+from swarm.manager.core.consensus.proposer import Proposer
+from swarm.manager.core.consensus.raft import MemoryStorage
+from swarm.manager.core.consensus.raft.config import Rng
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.dispatcher.status_forwarder import StatusForwarder
-from swarm.manager.core.leadership import Leadership
-from swarm.manager.core.proposer import Proposer
+from swarm.manager.core.leader.leadership import Leadership
+from swarm.manager.core.leader.reconciler import Budget
 from swarm.manager.core.quarantine import reason_of
-from swarm.manager.core.raft import MemoryStorage
-from swarm.manager.core.raft.config import Rng
-from swarm.manager.core.reconciler import Budget
 from swarm.manager.core.store import Ids, Store, StoreChange
 from swarm.model.features import is_too_old
 from swarm.model.limits import FROM_NODE, NOTICE_PERIOD_S

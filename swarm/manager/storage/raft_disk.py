@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from swarm.host.priority import prefer_this_process
+from swarm.manager.core.cluster.recovery import NewCluster
+from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.core.effects import Persist, SaveSnapshot
-from swarm.manager.core.raft import MemoryStorage
-from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.manager.garbage import gc_paused
 from swarm.manager.storage.raft_files import DISK_SPACE_RETRY_S, RaftFiles, WriteBatcher

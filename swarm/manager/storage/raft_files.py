@@ -10,10 +10,10 @@ from pathlib import Path
 
 from swarm import api
 from swarm.host.disk import REAL_DISK, Disk
-from swarm.manager.core.consensus import storage_from
+from swarm.manager.core.cluster.recovery import NewCluster
+from swarm.manager.core.consensus.consensus import storage_from
+from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.core.effects import Persist
-from swarm.manager.core.raft import MemoryStorage
-from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.snapshot import check_logged_levels
 from swarm.manager.storage.snapshots import Snapshots, SnapshotWriter

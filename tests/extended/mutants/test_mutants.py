@@ -42,5 +42,5 @@ def test_hunt_reports_failed_seed_and_unreached_branches() -> None:
     failed = run_simulator("--hunt", "8", *arguments)
     assert failed.returncode == 1, failed.stderr
     assert f"{setup_by_seed[seed].replay_command(seed)}\n" in failed.stdout
-    assert "swarm/manager/core/recovery.py new_cluster never called\n" in failed.stdout
+    assert "swarm/manager/core/cluster/recovery.py new_cluster never called\n" in failed.stdout
     assert "the seeds reached " in failed.stdout

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 
 from swarm import api
-from swarm.manager.core import requests
+from swarm.manager.core.controlapi import stack, stack_rollback, volume_choices
+from swarm.manager.core.controlapi.data_warnings import warn_of_data
+from swarm.manager.core.requests import requests
 from swarm.manager.core.transfers.expiry import discard_steps
-from swarm.manager.core.validate import stack, stack_rollback, volume_choices
-from swarm.manager.core.validate.data_warnings import warn_of_data
 from swarm.model.messages import copy_with
 from swarm.worker.core.run import NodeFacts, task_run
 from swarm.worker.runtime.mounts import container_mounts, volume_targets

@@ -8,7 +8,7 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import Timing, storage_from
+from swarm.manager.core.consensus.consensus import Timing, storage_from
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.store.kinds import StoreObject

@@ -1,7 +1,7 @@
 """Specs and steps for tests of where a small cluster runs the tasks that have data."""
 
 from swarm import api
-from swarm.manager.core.validate import volume_choices
+from swarm.manager.core.controlapi import volume_choices
 
 ANONYMOUS = "3f" * 32
 ACTIVE, DRAIN = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_DRAIN

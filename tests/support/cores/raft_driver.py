@@ -2,7 +2,7 @@
 
 from swarm import api
 from swarm.api import Snapshot
-from swarm.manager.core.raft import MemoryStorage, RawNode, Ready, Role
+from swarm.manager.core.consensus.raft import MemoryStorage, RawNode, Ready, Role
 
 CHANGE_TYPE_BY_LETTER = {
     "v": api.CONF_CHANGE_ADD_NODE,

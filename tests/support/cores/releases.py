@@ -1,12 +1,19 @@
 """A small cluster that deploys good and bad releases of one stack, and the specs for it."""
 
 from swarm import api
-from swarm.manager.core import requests
 from swarm.manager.core.attention.problems import problems_of_service
+from swarm.manager.core.controlapi import (
+    canaries,
+    objects,
+    releases,
+    service,
+    stack,
+    stack_rollback,
+)
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.requests import requests
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import canaries, objects, releases, service, stack, stack_rollback
 from swarm.model.tasks import is_terminal
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT

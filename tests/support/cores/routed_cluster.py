@@ -1,8 +1,8 @@
 """Networks and services for a `SmallCluster`, and agents that collect its routes."""
 
 from swarm import api
+from swarm.manager.core.controlapi import networks, service, stack
 from swarm.manager.core.dispatcher.sessions import Sessions
-from swarm.manager.core.validate import networks, service, stack
 from swarm.model.scale import Scale
 
 DNSRR = api.EndpointSpec(mode=api.ENDPOINT_MODE_DNSRR)

@@ -7,12 +7,12 @@ from collections.abc import Callable, Sequence
 from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.allocator.revision import next_revision
+from swarm.manager.core.consensus.raft import Role, Status
+from swarm.manager.core.controlapi import service as validate
+from swarm.manager.core.leader.reconciler import Budget, Reconciler, ReconcilerOutput
 from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure
-from swarm.manager.core.raft import Role, Status
-from swarm.manager.core.reconciler import Budget, Reconciler, ReconcilerOutput
 from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
-from swarm.manager.core.validate import service as validate
 from swarm.model.scale import Scale
 from swarm.model.tasks import is_desired_running, is_terminal
 

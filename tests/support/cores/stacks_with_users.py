@@ -7,9 +7,9 @@ from google.protobuf.message import Message
 from google.protobuf.text_format import Merge
 
 from swarm import api
-from swarm.manager.core import requests, rights
+from swarm.manager.core.controlapi import images, networks, objects, stack, users
+from swarm.manager.core.requests import requests, rights
 from swarm.manager.core.store import StoreObject
-from swarm.manager.core.validate import images, networks, objects, stack, users
 from swarm.model.messages import copy_with
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT

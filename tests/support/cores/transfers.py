@@ -2,10 +2,10 @@
 
 from swarm import api
 from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.controlapi import backup_targets, objects, transfers
+from swarm.manager.core.controlapi.stack_backups import Origin, find_origins, new_stack_backup
+from swarm.manager.core.controlapi.stack_restores import new_stack_restore
 from swarm.manager.core.transfers import steps
-from swarm.manager.core.validate import backup_targets, objects, transfers
-from swarm.manager.core.validate.stack_backups import Origin, find_origins, new_stack_backup
-from swarm.manager.core.validate.stack_restores import new_stack_restore
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.model.transfers import gate_report_id

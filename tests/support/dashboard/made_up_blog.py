@@ -4,9 +4,9 @@ from swarm import api
 from swarm.client.operations.stacks import deploy_request
 from swarm.gateways.dashboard.definitions import read_pasted_stack
 from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.controlapi import releases, stack
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store, is_down
-from swarm.manager.core.validate import releases, stack
 from swarm.model.messages import copy_with
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.dashboard.made_up_cluster import MadeUpCluster

@@ -5,9 +5,9 @@ import json
 import grpc
 
 from swarm import api
+from swarm.manager.core.controlapi import images, stack
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import images, stack
 from tests.support.cores.small_cluster import SmallCluster
 
 

@@ -19,10 +19,11 @@ from swarm.client.endpoints import Endpoint
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.interceptor import _STATUS
-from swarm.manager.core import events, recovery
+from swarm.manager.core import events
+from swarm.manager.core.cluster import recovery
+from swarm.manager.core.controlapi import backup_targets, objects
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import backup_targets, objects
 from swarm.model.messages import copy_with
 from swarm.model.stacks import anonymous_volume_labels
 from swarm.worker.core.events import Deregister, VolumesRemoved, Wake

@@ -7,8 +7,8 @@ from simulator.world.agent_checks import CONFIG_MARK
 from simulator.world.containers import JOB_IMAGE, Volume
 from swarm import api
 from swarm.manager.core.attention import problems
+from swarm.manager.core.controlapi import images
 from swarm.manager.core.store.kinds import KINDS
-from swarm.manager.core.validate import images
 from tests.support.stories.cluster import DAY_S, StoryCluster
 from tests.support.stories.commands import new_spec
 

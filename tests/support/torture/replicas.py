@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm import api
-from swarm.manager.core.consensus import Consensus
+from swarm.manager.core.consensus.consensus import Consensus
+from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.core.effects import Effect
-from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.store import Store
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.node.state import StateFolder

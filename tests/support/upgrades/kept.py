@@ -24,7 +24,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 from google.protobuf.json_format import MessageToDict
 
 from swarm import api
-from swarm.manager.core.recovery import apply_all
+from swarm.manager.core.cluster.recovery import apply_all
 from swarm.manager.core.store import Store
 from swarm.manager.storage.backup import BackupReader
 from swarm.manager.storage.raft_disk import RaftDisk

@@ -10,8 +10,8 @@ import pytest
 from swarm import api
 from swarm.cli import addon
 from swarm.client.operations.addons.floating_ip import judge_address
+from swarm.manager.core.controlapi import secrets_configs
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import secrets_configs
 from tests.support.fakes.builder import Builder
 
 HTTPS = ("addon", "enable", "https")

@@ -6,8 +6,8 @@ import pytest
 
 from swarm import api
 from swarm.compose.errors import ComposeError
+from swarm.manager.core.controlapi.stack import deploy
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.validate.stack import deploy
 from swarm.model.limits import AUX_ADDRESSES_MAX
 from swarm.model.stacks import STACK_LABEL
 

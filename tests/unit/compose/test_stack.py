@@ -5,8 +5,8 @@ import pytest
 
 from swarm import api
 from swarm.compose.project import format_notes
+from swarm.manager.core.controlapi import service_spec
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import service_spec
 from swarm.model.limits import FROM_USER
 from swarm.model.message_limits import clamp_message
 from swarm.model.ports import format_ports

@@ -2,11 +2,11 @@
 
 from swarm import api
 from swarm.manager.core.allocator import ports
+from swarm.manager.core.controlapi import secrets_configs
+from swarm.manager.core.controlapi.cluster import spec_with_defaults
 from swarm.manager.core.orchestrator import node_rules, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.scheduler import nodes
-from swarm.manager.core.validate import secrets_configs
-from swarm.manager.core.validate.cluster import spec_with_defaults
 from swarm.model import defaults
 from swarm.model.defaults import RESTART_DELAY_NS, STOP_GRACE_PERIOD_NS
 from swarm.security import certificates

@@ -7,7 +7,7 @@ from typing import Any, cast
 import grpc.aio
 import pytest
 
-from swarm.manager.core.consensus import Timing
+from swarm.manager.core.consensus.consensus import Timing
 from swarm.manager.core.store import Store
 from swarm.manager.manager import Manager
 

@@ -7,8 +7,8 @@ import pytest
 
 from swarm import api
 from swarm.client.operations.deployment_monitor import DeploymentError, DeploymentMonitor
+from swarm.manager.core.controlapi import releases, stack_rollback
 from swarm.manager.core.planning.explanation import explain
-from swarm.manager.core.validate import releases, stack_rollback
 from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
 from tests.support.cores.small_cluster import CPU, SECOND
 
@@ -252,7 +252,7 @@ def test_success_is_stored_when_the_last_slow_node_dies(shop):
 
 
 def test_large_release_is_judged_over_several_passes(shop, monkeypatch):
-    monkeypatch.setattr("swarm.manager.core.release_recorder._TASKS_PER_PASS", 2)
+    monkeypatch.setattr("swarm.manager.core.leader.release_recorder._TASKS_PER_PASS", 2)
     shop.deploy("shop", *app(replicas=5))
     shop.pass_time(5)
     assert shop.store.releases_of("shop")[0].result.state == SUCCEEDED

@@ -9,7 +9,7 @@ import pytest
 
 from swarm import api
 from swarm.host.disk import NoSpaceError
-from swarm.manager.core.recovery import NewCluster
+from swarm.manager.core.cluster.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.storage.raft_disk import RaftDisk

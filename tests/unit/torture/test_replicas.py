@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from swarm import api
-from swarm.manager.core.recovery import NewCluster
+from swarm.manager.core.cluster.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.storage.wal import Wal

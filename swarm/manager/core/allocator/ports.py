@@ -8,7 +8,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 
 from swarm import api
-from swarm.manager.core.data_paths import data_path_port
+from swarm.manager.core.allocator.data_paths import data_path_port
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.claims import Resource

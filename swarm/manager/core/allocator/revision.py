@@ -5,8 +5,8 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.allocator.addresses import pick_service_addresses, reserve_addresses
+from swarm.manager.core.allocator.entry_order import keep_entry_order
 from swarm.manager.core.allocator.names import find_late_names
-from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.criteria import criteria_of, is_global_without_tasks
-from swarm.manager.core.membership.quorum import advise_on_managers, count_voters
+from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
+from swarm.manager.core.cluster.root_rotation import find_awaited
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
-from swarm.manager.core.root_rotation import find_awaited
+from swarm.manager.core.orchestrator.health_criteria import criteria_of, is_global_without_tasks
 from swarm.manager.core.scheduler.explain import explain_counts
 from swarm.manager.core.scheduler.filters import Reason
 from swarm.manager.core.scheduler.scheduler import needs_node

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.attention import problems
-from swarm.manager.core.criteria import is_global_without_tasks
+from swarm.manager.core.orchestrator.health_criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import by_writing_service

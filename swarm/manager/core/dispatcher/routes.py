@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from swarm import api
-from swarm.manager.core.data_paths import describe_peer
+from swarm.manager.core.allocator.data_paths import describe_peer
 from swarm.manager.core.dispatcher.topics import EVERYONE, Topics, serialize_routes
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarm import api
-from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import RowKey, View, files_of_container
+from swarm.manager.core.store.reverse_index import ReverseIndex
 
 # Secrets and configs are sent in batches of about this size, to avoid blocking the stream.
 MESSAGE_BYTES = 1 << 20

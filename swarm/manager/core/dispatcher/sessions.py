@@ -12,14 +12,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.data_paths import data_path_port
+from swarm.manager.core.allocator.data_paths import data_path_port
+from swarm.manager.core.cluster.root_rotation import manager_ids
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
-from swarm.manager.core.root_rotation import manager_ids
 from swarm.manager.core.store import RowKey, StoreChange, View
 from swarm.manager.core.store.kinds import by_discarding_node, by_held_image, by_involved_node
 from swarm.manager.core.transfers.steps import steps_of_node

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
+from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
-from swarm.manager.core.proxy_routes import ProxyRoutes
 from swarm.manager.core.volumes.departures import find_switched_path
 from swarm.manager.core.volumes.single_writer import limit_rollback
 from swarm.model import defaults

@@ -10,13 +10,13 @@ from collections.abc import Callable, Collection, Iterator
 from difflib import get_close_matches
 
 from swarm import api
+from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.findings import Aftermath, running_tasks
 from swarm.manager.core.scheduler.constraint import label_key, value_of
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
-from swarm.manager.core.validate import resolve
 from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.manager.core.volumes.groups import can_back_up
 from swarm.manager.core.volumes.records import unique_name

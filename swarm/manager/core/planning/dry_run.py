@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarm import api
-from swarm.manager.core.raft import Role, Status
-from swarm.manager.core.reconciler import Reconciler
+from swarm.manager.core.consensus.raft import Role, Status
+from swarm.manager.core.leader.reconciler import Reconciler
 from swarm.manager.core.store import Ids, Store, StoreChange
 from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import PLANNED_CHANGES_MAX

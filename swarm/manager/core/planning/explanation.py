@@ -16,11 +16,13 @@ from swarm.manager.core.attention.problems import (
     problems_of_node,
     problems_of_service,
 )
-from swarm.manager.core.criteria import criteria_of, is_on_down_node
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
 from swarm.manager.core.dispatcher.liveness import restart_grace_s
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator import rebalance
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
+from swarm.manager.core.orchestrator.health_criteria import criteria_of, is_on_down_node
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.scheduler.explain import (
     address_shortage,
@@ -36,8 +38,6 @@ from swarm.manager.core.scheduler.scheduler import is_unneeded, needs_node, outg
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import resolve
-from swarm.manager.core.validate.docker_socket import warn_of_worker_socket
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.single_writer import warn_of_writers
 from swarm.manager.core.volumes.writers import find_stopping_writer

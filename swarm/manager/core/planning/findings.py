@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from swarm import api
-from swarm.manager.core.membership.quorum import advise_on_managers, count_voters
+from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand

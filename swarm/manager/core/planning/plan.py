@@ -9,15 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.errors import InvalidRequest, rejection_error
-from swarm.manager.core.planning.dry_run import DryRun
-from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
-from swarm.manager.core.requests import check_transaction
-from swarm.manager.core.scheduler.nodes import is_active
-from swarm.manager.core.scheduler.scheduler import needs_node
-from swarm.manager.core.store import Ids, Store, View
-from swarm.manager.core.store.capacity import check_capacity
-from swarm.manager.core.validate import (
+from swarm.manager.core.controlapi import (
     canaries,
     node,
     resolve,
@@ -26,9 +18,17 @@ from swarm.manager.core.validate import (
     stack_rollback,
     volume_choices,
 )
-from swarm.manager.core.validate.data_warnings import warn_of_data
-from swarm.manager.core.validate.objects import remove
-from swarm.manager.core.validate.release_result import result_of
+from swarm.manager.core.controlapi.data_warnings import warn_of_data
+from swarm.manager.core.controlapi.objects import remove
+from swarm.manager.core.controlapi.release_result import result_of
+from swarm.manager.core.errors import InvalidRequest, rejection_error
+from swarm.manager.core.planning.dry_run import DryRun
+from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
+from swarm.manager.core.requests.requests import check_transaction
+from swarm.manager.core.scheduler.nodes import is_active
+from swarm.manager.core.scheduler.scheduler import needs_node
+from swarm.manager.core.store import Ids, Store, View
+from swarm.manager.core.store.capacity import check_capacity
 from swarm.model.messages import copy_with
 from swarm.model.modes import replicas_of
 from swarm.model.updates import has_canary

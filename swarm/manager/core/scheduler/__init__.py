@@ -1,0 +1,1 @@
+"""Decides which node gets a task. Start at scheduler.py."""

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from swarm import api
-from swarm.manager.core.data_paths import why_no_networks
-from swarm.manager.core.image_names import find_image_of
+from swarm.manager.core.allocator.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
 from swarm.manager.core.store import View
+from swarm.manager.core.store.image_names import find_image_of
 from swarm.model.architectures import go_architecture
 from swarm.model.docker.access import find_socket
 from swarm.model.host_access import missing_access, needed_access

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.data_paths import why_no_networks
+from swarm.manager.core.allocator.data_paths import why_no_networks
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.demand import (

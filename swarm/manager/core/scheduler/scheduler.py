@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
-from swarm.manager.core.data_paths import why_no_networks
+from swarm.manager.core.allocator.data_paths import why_no_networks
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler import explain, volume_affinity
 from swarm.manager.core.scheduler.demand import Demand

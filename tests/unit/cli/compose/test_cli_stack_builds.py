@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm.client.operations import build_digests
-from swarm.manager.core.validate import images
+from swarm.manager.core.controlapi import images
 from tests.support.fakes.builder import Builder
 
 SHOP = """\

@@ -6,8 +6,8 @@ from swarm import api
 from swarm.client.operations.deployment_monitor import DeploymentError, DeploymentMonitor
 from swarm.client.operations.service_states import ServiceState
 from swarm.manager.api.views import service_view, task_view
-from swarm.manager.core.validate import service as validate
-from swarm.manager.core.validate import stack
+from swarm.manager.core.controlapi import service as validate
+from swarm.manager.core.controlapi import stack
 from tests.support.cores.small_cluster import SmallCluster
 
 NEVER = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)

@@ -12,7 +12,7 @@ from swarm.compose.dialect import Dialect
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.project_files import place_files
 from swarm.gateways.dashboard.definitions import edit_stack, read_pasted_stack, write_definition
-from swarm.manager.core.validate import stack
+from swarm.manager.core.controlapi import stack
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.paths import ROOT
 

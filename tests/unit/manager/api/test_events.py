@@ -7,7 +7,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.api.events import EventMethods
-from swarm.manager.core import event_history
+from swarm.manager.core.controlapi.events import event_history
 from swarm.manager.core.store import Store, changes
 from swarm.manager.core.store.objects import deletion_of, wrap
 from swarm.manager.watches import Watches

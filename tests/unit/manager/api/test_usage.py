@@ -13,7 +13,7 @@ from swarm import api
 from swarm.manager import agents
 from swarm.manager.agents import Agents, UsageReports
 from swarm.manager.api.usage import UsageMethods
-from swarm.manager.core import rights
+from swarm.manager.core.requests import rights
 from swarm.model.limits import USAGE_NODES_PER_CALL_MAX, USAGE_REPORTS_MAX
 from swarm.model.usage import USAGE_POINTS
 

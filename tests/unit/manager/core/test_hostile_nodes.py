@@ -10,10 +10,10 @@ import pytest
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.consensus import Timing
+from swarm.manager.core.consensus.consensus import Timing
+from swarm.manager.core.controlapi import service
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import wrap
-from swarm.manager.core.validate import service
 from swarm.model.limits import ENTRY_BYTES_MAX, TIME_NS_MAX
 from tests.support.cores.managers import new_core
 from tests.support.hostile.extreme_messages import described

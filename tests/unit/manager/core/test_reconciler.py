@@ -5,10 +5,10 @@ import subprocess
 import sys
 
 from swarm import api
+from swarm.manager.core.consensus.raft import Role, Status
+from swarm.manager.core.consensus.raft.progress import Progress, ProgressState
 from swarm.manager.core.dispatcher import node_rows
-from swarm.manager.core.raft import Role, Status
-from swarm.manager.core.raft.progress import Progress, ProgressState
-from swarm.manager.core.reconciler import Reconciler
+from swarm.manager.core.leader.reconciler import Reconciler
 from swarm.manager.core.store import RandomIds, Store
 from tests.support.paths import ROOT
 

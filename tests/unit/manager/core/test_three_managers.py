@@ -7,11 +7,11 @@ import pytest
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
+from swarm.manager.core.cluster.quorum import count_voters
+from swarm.manager.core.controlapi import service
 from swarm.manager.core.dispatcher.sessions import Sessions
-from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import deletion_of, replacement_of
-from swarm.manager.core.validate import service
 from swarm.model.messages import copy_with
 from tests.support.cores.managers import Managers, creation_of, manager_node, new_core
 
@@ -500,7 +500,7 @@ class TestBugsInTheManager:
         assert managers[1].store.node("w").HasField("quarantine") == (via == 1)
 
     def test_oversized_decision_does_not_block_later_ones(self, managers, monkeypatch):
-        monkeypatch.setattr("swarm.manager.core.consensus.ENTRY_BYTES_MAX", 1)
+        monkeypatch.setattr("swarm.manager.core.consensus.consensus.ENTRY_BYTES_MAX", 1)
         managers.stuck = {(1, fx.Yield)}
         connect(managers, 1)
         assert "too large" in managers.pop_effects(1, fx.Notice)[0].text

@@ -3,13 +3,13 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import networks, service, stack
+from swarm.manager.core.controlapi.ambiguous_names import warn_of_unselected_services
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
-from swarm.manager.core.validate import networks, service, stack
-from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_services
 from swarm.model.networks import ip_of
 from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
 from tests.support.cores.routed_cluster import (

@@ -3,8 +3,8 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import service
 from swarm.manager.core.store.retention import KEPT_REVISIONS
-from swarm.manager.core.validate import service
 from swarm.model.messages import copy_with
 from swarm.model.updates import has_canary, is_canary_waiting, is_paused
 from tests.support.cores.releases import CanaryCluster, spec, web

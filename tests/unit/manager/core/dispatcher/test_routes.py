@@ -5,8 +5,8 @@ import random
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import stack
 from swarm.manager.core.dispatcher.route_feeds import QUEUES_FULL_MAX_S
-from swarm.manager.core.validate import stack
 from swarm.model.messages import copy_with
 from swarm.model.networks import OVERLAP_OPTION
 from tests.support.cores.routed_cluster import (

@@ -8,10 +8,10 @@ import pytest
 from swarm import api
 from swarm.manager.api.views import service_view
 from swarm.manager.core.attention.problems import problems_of_service
-from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.controlapi import service as validate
+from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
-from swarm.manager.core.validate import service as validate
 from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.docker.service import service_to_json
 from tests.support.cores.small_cluster import SECOND, SmallCluster

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.store import StoreChange
 from swarm.model.docker.node import node_to_json

@@ -3,8 +3,8 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import service as validate
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import service as validate
 
 SECOND = 1_000_000_000
 

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.reconciler import ReconcilerOutput
+from swarm.manager.core.leader.reconciler import ReconcilerOutput
 
 GIB = 1 << 30
 CPU = 1_000_000_000

@@ -3,12 +3,12 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import node
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node
-from swarm.manager.core.validate import node
 from swarm.model.containers import new_container_spec
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running

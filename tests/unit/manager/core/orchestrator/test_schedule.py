@@ -8,11 +8,11 @@ from swarm import api
 from swarm.client.operations.progress import progress_of
 from swarm.manager.api.views import service_view
 from swarm.manager.core.attention.problems import problems_of_service
-from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.controlapi import releases, service, stack
+from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
-from swarm.manager.core.validate import releases, service, stack
 from swarm.model.health import Criteria
 from swarm.model.restart import has_run
 from swarm.model.schedules import describe_schedule, describe_schedule_problem

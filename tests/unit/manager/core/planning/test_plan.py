@@ -6,11 +6,11 @@ from collections import Counter
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import node as validate_node
+from swarm.manager.core.controlapi import service as validate
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.validate import node as validate_node
-from swarm.manager.core.validate import service as validate
 from swarm.model.defaults import with_defaults
 from swarm.model.tasks import is_desired_running
 from tests.support.cores.data_cluster import db

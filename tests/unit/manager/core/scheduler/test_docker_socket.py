@@ -3,10 +3,10 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import node as nodes
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.service import find_warnings_of_all
 from swarm.manager.core.planning.explanation import explain
-from swarm.manager.core.validate import node as nodes
-from swarm.manager.core.validate import objects
-from swarm.manager.core.validate.service import find_warnings_of_all
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import REBALANCE

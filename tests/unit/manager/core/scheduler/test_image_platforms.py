@@ -5,8 +5,8 @@ import hashlib
 import pytest
 
 from swarm import api
-from swarm.manager.core.criteria import criteria_of
-from swarm.manager.core.validate import images
+from swarm.manager.core.controlapi import images
+from swarm.manager.core.orchestrator.health_criteria import criteria_of
 
 
 def linux(*architectures: str) -> list[api.Platform]:

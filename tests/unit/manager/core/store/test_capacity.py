@@ -5,10 +5,10 @@ import random
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import objects, service
 from swarm.manager.core.store import RandomIds, Store, capacity
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.objects import wrap
-from swarm.manager.core.validate import objects, service
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from tests.support.cores.store import commit
 

@@ -3,9 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import objects, transfers
+from swarm.manager.core.controlapi.stack_backups import list_sets
 from swarm.manager.core.transfers import backups, phases
-from swarm.manager.core.validate import objects, transfers
-from swarm.manager.core.validate.stack_backups import list_sets
 from swarm.model.messages import copy_with
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE

@@ -3,13 +3,13 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import backup_targets, series, stack, transfers
-from swarm.manager.core.validate import node as nodes
-from swarm.manager.core.validate.stack_backups import (
+from swarm.manager.core.controlapi import backup_targets, series, stack, transfers
+from swarm.manager.core.controlapi import node as nodes
+from swarm.manager.core.controlapi.stack_backups import (
     list_sets,
 )
-from swarm.manager.core.validate.stack_restores import new_stack_undo
+from swarm.manager.core.controlapi.stack_restores import new_stack_undo
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import judge_state_coverage
 from swarm.model.messages import copy_with

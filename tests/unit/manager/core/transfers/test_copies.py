@@ -5,8 +5,8 @@ from contextlib import nullcontext
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import transfers
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.validate import transfers
 from swarm.manager.core.volumes.records import get_record
 from swarm.model.project_files import PATH_LABEL
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL

@@ -3,15 +3,15 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.cluster.recovery import new_cluster
+from swarm.manager.core.controlapi import backup_targets, objects, transfers, volumes
+from swarm.manager.core.controlapi import node as nodes
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.quarantine import Failure
-from swarm.manager.core.recovery import new_cluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers import steps
-from swarm.manager.core.validate import backup_targets, objects, transfers, volumes
-from swarm.manager.core.validate import node as nodes
 from swarm.model.messages import copy_with
 from swarm.model.scale import Scale
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SHARED_VOLUMES

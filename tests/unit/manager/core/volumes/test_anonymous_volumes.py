@@ -3,11 +3,11 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import service, volumes
+from swarm.manager.core.controlapi.volume_choices import full_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft
 from swarm.manager.core.transfers.expiry import discard_steps
-from swarm.manager.core.validate import service, volumes
-from swarm.manager.core.validate.volume_choices import full_name
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, owned_by
 from swarm.model.limits import IMAGE_VOLUMES_MAX

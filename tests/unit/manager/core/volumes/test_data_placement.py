@@ -5,10 +5,10 @@ import hashlib
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import node as nodes
+from swarm.manager.core.controlapi import volumes
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.objects import replacement_of
-from swarm.manager.core.validate import node as nodes
-from swarm.manager.core.validate import volumes
 from swarm.manager.core.volumes import records, single_writer
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.messages import copy_with

@@ -3,13 +3,13 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core import recovery
 from swarm.manager.core.attention.problems import problems_of_service
+from swarm.manager.core.cluster import recovery
+from swarm.manager.core.controlapi import node as nodes
+from swarm.manager.core.controlapi.volumes import with_records
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers import copies
-from swarm.manager.core.validate import node as nodes
-from swarm.manager.core.validate.volumes import with_records
 from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.coverage import is_current
 from swarm.model.limits import VOLUME_DISPUTES_MAX

@@ -5,7 +5,7 @@ import hashlib
 import pytest
 
 from swarm import api
-from swarm.manager.core.validate import volumes
+from swarm.manager.core.controlapi import volumes
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX

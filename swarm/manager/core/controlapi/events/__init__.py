@@ -1,0 +1,1 @@
+"""The events that `swarmctl events` and Docker's clients show."""

@@ -1,0 +1,153 @@
+"""Judge whether a stack's release has succeeded, by the services and tasks in the store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from swarm import api
+from swarm.manager.core.allocator.revision import run_the_same
+from swarm.manager.core.orchestrator.health_criteria import criteria_of
+from swarm.manager.core.store import View
+from swarm.model.health import (
+    Criteria,
+    Phase,
+    Replica,
+    ReplicaState,
+    ServiceHealth,
+    add_up,
+    judge_replica,
+)
+from swarm.model.messages import copy_with
+from swarm.model.modes import is_job, is_scaled_to_zero
+from swarm.model.schedules import is_scheduled
+from swarm.model.settings import has_schedule
+from swarm.model.tasks import SlotKey, slot_key, why_ended
+from swarm.model.units import blank_unprintable, ellipsis
+from swarm.model.updates import awaited_to_complete, has_canary
+
+# The reason is shown in a column of `stack history`.
+_ERROR_WIDTH_MAX = 60
+_SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
+_STARTED_NOTHING = api.ReleaseResult(
+    state=api.RELEASE_STATE_UNFINISHED, reason="it started nothing"
+)
+_WORST_FIRST = (api.RELEASE_STATE_FAILED, api.RELEASE_STATE_IN_PROGRESS, _SUCCEEDED.state)
+_FAILURE_BY_PHASE = {
+    Phase.QUARANTINED: "{} is in quarantine",
+    Phase.PAUSED: "the update of {} paused",
+    Phase.UNPLACED: "no node can run {}",
+}
+_PROGRESS_BY_PHASE = {
+    Phase.HELD: "{} waits for its dependencies",
+    Phase.UPDATING: "{} hasn't finished its update",
+    Phase.STOPPING: "{} hasn't stopped its surplus tasks",
+    Phase.ON_TRIAL: "{} hasn't run long enough",
+}
+
+
+def result_of(view: View, release: api.Release, now_ns: int) -> api.ReleaseResult:
+    """Return the release's stored result, or else judge it by the present state."""
+    if release.HasField("result"):
+        return release.result
+    judgement = Judgement(release, max(now_ns, release.meta.created_at_ns))
+    for _ in judgement.examine_tasks(view):
+        pass
+    return judgement.result
+
+
+class Judgement:
+    """A release's present result, and the time at which its last trial ends."""
+
+    def __init__(self, release: api.Release, now_ns: int) -> None:
+        self.release, self.now_ns = release, now_ns
+        self.result, self.trial_ends_ns = _SUCCEEDED, 0
+        # The name of the first service that was found not to have succeeded.
+        self.obstacle = ""
+
+    def examine_tasks(self, view: View, first: str = "") -> Iterator[None]:
+        """Find the result, starting with the service named `first`. Yield after each task."""
+        specs, released_ns = specs_of(view, self.release), self.release.meta.created_at_ns
+        if specs and all(map(is_scaled_to_zero, specs.values())):
+            # `compose create` proves nothing, and a rollback to its release would stop the stack.
+            self.result = _STARTED_NOTHING
+        for entry in sorted(self.release.services, key=lambda entry: entry.name != first):
+            service, released = view.service(entry.service_id), specs.get(entry.name)
+            if service is None or released is None or is_scaled_to_zero(released):
+                continue
+            criteria = criteria_of(view, service, self.now_ns)
+            # Like its deployment, a release ignores the health checks of the tasks that it keeps.
+            criteria = replace(criteria, checked_since_ns=released_ns)
+            replica_by_slot: dict[SlotKey, Replica] = {}
+            for key in map(slot_key, list(view.tasks_of_service(service.id))):
+                if key not in replica_by_slot and (tasks := list(view.tasks_of_slot(*key))):
+                    replica_by_slot[key] = judge_replica(criteria, tasks)
+                yield
+            health = add_up(criteria, replica_by_slot.values())
+            self.trial_ends_ns = max(self.trial_ends_ns, health.trial_ends_ns)
+            result = _describe_health(criteria, health, released)
+            if result != _SUCCEEDED:
+                self.obstacle = self.obstacle or entry.name
+            self.result = min(self.result, result, key=lambda one: _WORST_FIRST.index(one.state))
+
+
+def specs_of(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:
+    """Map the name of each of the release's services to the spec that it had then."""
+    specs = {entry.name: view.spec(entry.service_id, entry.revision) for entry in release.services}
+    return {name: spec for name, spec in specs.items() if spec is not None}
+
+
+def one_shot_names(specs: Mapping[str, api.ServiceSpec]) -> set[str]:
+    """Return the names of the services that a deployment runs once, such as a migration."""
+    awaited = awaited_to_complete(specs.values())
+    return {
+        name
+        for name, spec in specs.items()
+        if (is_job(spec) or name in awaited) and not has_schedule(spec)
+    }
+
+
+def without_restarts(spec: api.ServiceSpec) -> api.ServiceSpec:
+    """Return a copy without the counter of forced restarts, which isn't part of a release."""
+    copy = copy_with(spec)
+    copy.task.force_update = 0
+    return copy
+
+
+def runs_alike(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
+    """Return True if the tasks of one spec show whether the other spec works."""
+    return (
+        one.task.placement == other.task.placement
+        and is_scaled_to_zero(one) == is_scaled_to_zero(other)
+        and run_the_same(without_restarts(one), without_restarts(other))
+    )
+
+
+def _describe_health(
+    criteria: Criteria, health: ServiceHealth, released: api.ServiceSpec
+) -> api.ReleaseResult:
+    service, phase, name = criteria.view.service, health.phase, released.annotations.name
+    # A user's change would have stored the result, so this change is the reconciler's.
+    if not (is_scheduled(service) or runs_alike(criteria.view.spec, released)):
+        return _failed(f"{name} was rolled back automatically")
+    if phase is Phase.CONVERGED:
+        return _SUCCEEDED
+    if phase in _FAILURE_BY_PHASE:
+        return _failed(_FAILURE_BY_PHASE[phase].format(name))
+    if broken := next((replica for replica in health.replicas if replica.is_broken), None):
+        if broken.state is ReplicaState.UNHEALTHY:
+            return _failed(f"{name} is unhealthy")
+        why = blank_unprintable(why_ended((broken.failure or broken.task).status))
+        return _failed(f"{name} failed ({ellipsis(why, _ERROR_WIDTH_MAX)})")
+    if has_canary(service) and not service.held:
+        return _in_progress(f"the canary of {name} isn't promoted")
+    starting = "{} hasn't completed" if criteria.must_complete else "{} isn't ready"
+    return _in_progress(_PROGRESS_BY_PHASE.get(phase, starting).format(name))
+
+
+def _failed(reason: str) -> api.ReleaseResult:
+    return api.ReleaseResult(state=api.RELEASE_STATE_FAILED, reason=reason)
+
+
+def _in_progress(reason: str) -> api.ReleaseResult:
+    return api.ReleaseResult(state=api.RELEASE_STATE_IN_PROGRESS, reason=reason)

@@ -1,0 +1,359 @@
+"""Transactions that create, update, roll back, run and remove services."""
+
+from collections.abc import Sequence
+
+from swarm import api
+from swarm.manager.core.allocator.entry_order import keep_entry_order
+from swarm.manager.core.allocator.revision import (
+    next_revision,
+    revision_row,
+    same_revision,
+    set_schedule,
+    with_endpoints,
+)
+from swarm.manager.core.controlapi import (
+    images,
+    networks,
+    node_support,
+    objects,
+    one_machine,
+    secret_config_references,
+    service_spec,
+    volumes,
+)
+from swarm.manager.core.controlapi.ambiguous_names import warn_of_ambiguous_names
+from swarm.manager.core.controlapi.backup_targets import warn_of_idle_labels
+from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
+from swarm.manager.core.controlapi.proxy_warnings import warn_of_unserved_labels
+from swarm.manager.core.errors import (
+    ChangedSincePlan,
+    FailedPrecondition,
+    InvalidRequest,
+    out_of_sequence,
+)
+from swarm.manager.core.orchestrator import runs
+from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
+from swarm.manager.core.store import Ids, View, precondition, revision_id
+from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
+from swarm.manager.core.store.objects import deletion_of, replacement_of
+from swarm.manager.core.store.retention import prunable_revisions
+from swarm.manager.core.volumes import anonymous, single_writer
+from swarm.model import defaults
+from swarm.model.autoscaling import most_replicas, policy_of
+from swarm.model.containers import is_container
+from swarm.model.messages import copy_with
+from swarm.model.modes import is_job
+from swarm.model.schedules import is_run_active, is_scheduled
+from swarm.model.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
+from swarm.model.units import name_all
+from swarm.model.updates import has_canary
+
+_LOGIN_BYTES_MAX = 64 << 10
+
+
+def create(view: View, spec: api.ServiceSpec, ids: Ids, who: str) -> api.Transaction:
+    """Build a transaction that creates a service and its first revision.
+
+    The service gets the first id from `ids`. Raise InvalidRequest if the spec is invalid, or if its
+    name or a port is taken.
+    """
+    spec = normalize_spec(view, spec)
+    name = spec.annotations.name
+    objects.check_name_free(view, api.Service, name)
+    service = api.Service(
+        id=ids.new(), name=name, revision=1, task_revision=1, held=bool(spec.depends_on)
+    )
+    if service.held:
+        begin_wait(view, service, spec)
+    set_schedule(service, spec)
+    service = with_endpoints(view, service, spec)
+    transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
+    # Fill in the nested protobuf messages in place, because their constructors make slow copies.
+    transaction.changes.add().create.service.CopyFrom(service)
+    row = transaction.changes.add().create.service_revision
+    row.CopyFrom(revision_row(view, service.id, 1, spec, who))
+    return transaction
+
+
+def update(
+    view: View,
+    service_id: str,
+    version: int,
+    spec: api.ServiceSpec,
+    who: str,
+    check_index: int | None = None,
+    *,
+    is_rollback: bool = False,
+) -> api.Transaction:
+    """Build a transaction that gives a service a new spec.
+
+    An unchanged spec creates no revision, but resumes an update that a failure has halted. Scaling
+    doesn't resume it. A job without a schedule gets a new revision and runs again on every update.
+    A stack's rollback passes `is_rollback`, and gets no canary. Raise InvalidRequest if
+    `check_version` fails or the spec is invalid.
+    """
+    current = check_version(view, service_id, version, check_index)
+    old_spec = view.spec(service_id, current.revision)
+    assert old_spec is not None, "a service's current revision is never pruned"
+    spec = normalize_spec(view, spec, old_spec)
+    _check_unchangeable(old_spec, spec)
+    if not is_rollback:
+        _check_fits_canary(current, old_spec, spec)
+    single_writer.check_scaling(view, old_spec, spec, is_rollback=is_rollback)
+    if spec.annotations.name != current.name:
+        objects.check_name_free(view, api.Service, spec.annotations.name)
+    if spec != old_spec or (is_job(spec) and not is_scheduled(current)):
+        service, row = next_revision(view, current, spec, who, is_rollback=is_rollback)
+        service.held = must_wait(view, current, service, spec)
+    else:
+        service, row = same_revision(view, current, spec), None
+        if service.stable_revision:
+            service.held = must_wait(view, current, service, spec)
+    is_scaled = row is not None and service.task_revision == current.task_revision
+    if service.held and not (current.held and is_scaled):
+        begin_wait(view, service, spec)
+    return _replace_service(view, service, row, spec, who)
+
+
+def rollback(
+    view: View,
+    service_id: str,
+    version: int,
+    now_ns: int,
+    who: str,
+    to: int = 0,
+    check_index: int | None = None,
+) -> api.Transaction:
+    """Build a transaction that restores the spec of revision `to` as a new revision.
+
+    If `to` is 0, the previous revision is restored, so a second rollback undoes the first. This
+    also aborts a canary, which can't be undone. Raise InvalidRequest if `check_version` fails or
+    the revision can't be restored.
+    """
+    current = check_version(view, service_id, version, check_index)
+    earlier = _spec_of(view, current, to) if to else _previous_spec(view, current)
+    revision = to or current.previous_revision
+    secret_config_references.check_exist(view, current, revision, earlier)
+    networks.check_exist(view, current, revision, earlier)
+    images.check_exists(view, current, revision)
+    is_abort = has_canary(current) and revision == current.previous_revision
+    if is_abort:
+        earlier = single_writer.limit_rollback(view, service_id, earlier)
+    single_writer.check_scaling(view, view.current_spec(service_id), earlier, is_rollback=True)
+    service, row = next_revision(view, current, earlier, who, is_rollback=True)
+    service.previous_revision = 0 if is_abort else current.revision
+    # A rollback is an emergency exit, so it never begins a wait for dependencies.
+    service.held &= must_wait(view, current, service, earlier)
+    if service.held and is_scheduled(service):
+        begin_wait(view, service, earlier)  # Its run must not wait for an update that was undone.
+    message = "manually requested rollback" + (f" to revision {to}" if to else "")
+    status = api.UpdateStatus(
+        state=api.UPDATE_STATE_ROLLBACK_STARTED,
+        started_at_ns=now_ns,
+        message=f"canary aborted by {who}" if is_abort else message,
+    )
+    if not is_job(earlier):
+        service.update.CopyFrom(status)
+    return _replace_service(view, service, row, earlier, who)
+
+
+def run(view: View, service_id: str, now_ns: int, who: str, *, replace: bool) -> api.Transaction:
+    """Build a transaction that begins a run of a scheduled job. Its schedule stays as it is.
+
+    Raise InvalidRequest if the service has no schedule, or if its last run is still working.
+    """
+    service = copy_with(objects.require(view, api.Service, service_id))
+    name, spec = service.name, view.spec(service.id, service.revision)
+    assert spec is not None, "a service's current revision is never pruned"
+    if not is_job(spec):
+        raise FailedPrecondition(
+            f"Service {name} isn't a job. Create it with --mode replicated-job and "
+            f"--label {SCHEDULE.label}=manual."
+        )
+    if not is_scheduled(service):
+        raise FailedPrecondition(
+            f"Job {name} has no schedule, so each update runs it. Run `swarmctl service update "
+            f"--force {name}`, or add the label {SCHEDULE.label}=manual."
+        )
+    if service.schedule.suspended:
+        raise FailedPrecondition(
+            f"Job {name} is scaled to 0. Run `swarmctl service scale {name}=1` first."
+        )
+    runs.end_unless_working(view, service, now_ns)
+    if is_run_active(service) and not replace and SCHEDULE_OVERLAP.value_in(spec) == "skip":
+        raise FailedPrecondition(
+            f"Run {service.run.number} of {name} is still working. Wait for it, or stop it with "
+            f"`swarmctl service run --replace {name}`."
+        )
+    runs.begin_run(view, service, now_ns)
+    return _replace_service(view, service, None, spec, who)
+
+
+def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
+    """Return the warnings for a user who creates or updates a service with this spec."""
+    return [
+        *_list_own_warnings(view, spec),
+        *warn_of_ambiguous_names(view, [spec]),
+        *one_machine.warn_of_empty_folders(view, [spec]),
+    ]
+
+
+def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[str]:
+    """Return the warnings for services that are deployed together. Each appears once."""
+    names_by_text: dict[str, list[str]] = {}
+    for spec in specs:
+        for text in dict.fromkeys(_list_own_warnings(view, spec)):
+            names_by_text.setdefault(text, []).append(spec.annotations.name)
+    return [
+        *(f"{name_all('service', names)}: {text}" for text, names in names_by_text.items()),
+        *one_machine.warn_of_memory_volumes(view, specs),
+        *one_machine.warn_of_empty_folders(view, specs),
+        *warn_of_ambiguous_names(view, specs),
+    ]
+
+
+def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
+    return [
+        *service_spec.warnings_about(spec),
+        *node_support.warn_of_waiting(view, spec),
+        *single_writer.warn_of_writers(view, spec),
+        *warn_of_idle_labels(view, spec),
+        *one_machine.warn_of_host_gateway(view, spec),
+        *warn_of_worker_socket(view, spec),
+        *warn_of_unserved_labels(view, spec),
+    ]
+
+
+def check_version(
+    view: View, service_id: str, version: int, check_index: int | None = None
+) -> api.Service:
+    """Return the service, or raise InvalidRequest if its spec changed since the caller read it.
+
+    `version` and `check_index` say which version the caller read. A `version` of 0 isn't checked.
+    """
+    service = objects.require(view, api.Service, service_id)
+    row = view.revision_row(service.id, service.revision)
+    written = row.meta.version if row is not None else service.meta.version
+    if check_index is not None and written > check_index:
+        raise ChangedSincePlan("service", service.name, written, check_index)
+    if version and not written <= version <= service.meta.version:
+        raise out_of_sequence(f"service {service.name}")
+    return service
+
+
+def normalize_spec(
+    view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None = None
+) -> api.ServiceSpec:
+    """Return a validated copy of the spec with all defaults, ids and digests filled in.
+
+    The copy equals `old_spec` if the update changes nothing. Raise InvalidRequest if the spec is
+    invalid.
+    """
+    spec = defaults.with_defaults(spec)
+    secret_config_references.resolve(view, spec.task.container)
+    networks.resolve_references(view, spec)
+    volumes.apply_definitions(view, spec.task.container)
+    service_spec.check(spec)
+    if (policy := policy_of(spec)) is not None:
+        # The count that a client sends must neither reset the scaled one nor count as a change.
+        spec.replicated.replicas = policy.replicas_min
+    if old_spec is None or spec.task != old_spec.task:
+        node_support.check_runtime(view, spec)
+    images.pin_digest(view, spec.task.container)
+    if old_spec is not None:
+        keep_entry_order(spec, old_spec)
+        spec.confined |= old_spec.confined
+    return spec
+
+
+def _replace_service(
+    view: View,
+    service: api.Service,
+    row: api.ServiceRevision | None,
+    spec: api.ServiceSpec,
+    who: str,
+) -> api.Transaction:
+    changes = [replacement_of(service)]
+    if row is not None:
+        changes.append(api.Change(create=api.Object(service_revision=row)))
+        changes += map(replacement_of, anonymous.rename_owner(view, service.id, spec))
+        # Delete old revisions as part of the update, which saves a separate Raft log entry.
+        changes += [
+            deletion_of(api.TABLE_SERVICE_REVISION, revision_id(service.id, number))
+            for number in prunable_revisions(view, service.id, coming=1)
+            if number not in (service.task_revision, service.previous_revision)
+        ]
+    preconditions = _preconditions_of(view, spec)
+    # The tasks may keep running an older revision, so require that revision to still exist at
+    # commit time.
+    tasks_run = view.revision_row(service.id, service.task_revision)
+    if tasks_run is not None:
+        preconditions.append(precondition(tasks_run))
+    return api.Transaction(who=who, preconditions=preconditions, changes=changes)
+
+
+def _preconditions_of(view: View, spec: api.ServiceSpec) -> list[api.Precondition]:
+    """Return preconditions that fail if a secret, config or image used by the spec changes."""
+    used = dict.fromkeys(objects_used_by(spec))
+    rows = [view.get(KIND_BY_TABLE[table].row_type, key) for table, key in used]
+    return [precondition(row) for row in rows if row is not None]
+
+
+def _previous_spec(view: View, service: api.Service) -> api.ServiceSpec:
+    previous = view.spec(service.id, service.previous_revision)
+    if previous is None:
+        raise FailedPrecondition(
+            f"service {service.name} does not have a previous spec. It hasn't been updated "
+            "since it was created or rolled back."
+        )
+    return previous
+
+
+def _spec_of(view: View, service: api.Service, revision: int) -> api.ServiceSpec:
+    if revision == service.revision:
+        raise FailedPrecondition(f"service {service.name} is already at revision {revision}")
+    spec = view.spec(service.id, revision)
+    if spec is None:
+        kept = ", ".join(map(str, view.revisions_of_service(service.id)))
+        raise FailedPrecondition(
+            f"Service {service.name} has no revision {revision}. It has {kept}. See "
+            f"`swarmctl history service {service.name}`."
+        )
+    return spec
+
+
+def _check_unchangeable(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
+    if new.annotations.name != old.annotations.name and not is_container(old):
+        raise InvalidRequest(
+            "renaming services is not supported. Create a service with the new name, then "
+            f"remove {old.annotations.name}."
+        )
+    if new.WhichOneof("mode") != old.WhichOneof("mode"):
+        raise InvalidRequest(
+            "service mode change is not allowed. Create another service with the new mode."
+        )
+
+
+def _check_fits_canary(current: api.Service, old: api.ServiceSpec, new: api.ServiceSpec) -> None:
+    is_tried = CANARY.value_in(new) and (most_replicas(new) > 1 or has_canary(current))
+    if is_tried and (old.endpoint, old.task.networks) != (new.endpoint, new.task.networks):
+        raise InvalidRequest(
+            "A canary can't try other ports or networks, because they belong to the whole "
+            f"service. Set the label {CANARY.label} to 0 for this update."
+        )
+
+
+def attach_login(transaction: api.Transaction, registry_auth: str) -> None:
+    """Add registry credentials to the service in the transaction.
+
+    Credentials are not part of the spec, so changing them doesn't replace tasks. An empty string
+    keeps the current ones. Raise InvalidRequest if the new ones are too large.
+    """
+    if not registry_auth:
+        return
+    if len(registry_auth) > _LOGIN_BYTES_MAX:
+        raise InvalidRequest(f"the registry login is larger than {_LOGIN_BYTES_MAX >> 10} KiB")
+    for change in transaction.changes:
+        row = change.create if change.HasField("create") else change.replace
+        if row.HasField("service"):
+            row.service.registry_auth = registry_auth

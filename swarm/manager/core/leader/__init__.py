@@ -1,0 +1,1 @@
+"""The work that only the leader does. reconciler.py runs all of its control loops."""

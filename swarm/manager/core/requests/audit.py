@@ -1,0 +1,266 @@
+"""Writes the audit record of a transaction, a call or a refusal.
+
+A record names objects and fields. It quotes no value that could be a secret.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from google.protobuf.message import Message
+
+from swarm import api
+from swarm.manager.core.controlapi import containers, resolve
+from swarm.manager.core.controlapi.ownership import RowChange, row_changes, stacks_of_change
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.requests.rights import is_admin, stacks_named_by
+from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
+from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.model.docker.enum_names import NODE_ROLE
+from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
+from swarm.model.modes import replicas_in
+from swarm.model.stacks import owns_stack
+from swarm.model.tasks import task_name
+from swarm.model.transfers import kind_name
+from swarm.model.units import blank_unprintable
+from swarm.model.users import action_of, describe_rights
+from swarm.security.redaction import redact_tokens
+
+# The parts of these fields are named one by one.
+_OPENED_FIELDS = frozenset({"spec", "annotations", "task", "container", "secrets", "registry"})
+_UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults", "confined"})
+_SHORT_DIGEST_LENGTH = len("sha256:") + 12
+
+
+def describe_transaction(
+    view: View, caller: api.Caller, transaction: api.Transaction
+) -> api.AuditRecord:
+    """Return the record of a transaction that hasn't been applied to `view` yet."""
+    changes = list(row_changes(view, transaction))
+    new_specs = {new.id: new.spec for _, new in changes if isinstance(new, api.ServiceRevision)}
+    stacks = (stack for change in changes for stack in stacks_of_change(view, change))
+    parts = (_describe_change(view, change, new_specs) for change in changes)
+    return _new_record(caller, stacks, _join_parts(parts) or "nothing changed")
+
+
+def describe_call(view: View, caller: api.Caller, request: Message) -> api.AuditRecord | None:
+    """Return the record of a call that matters although it changes no row, or else None."""
+    action = ""
+    match request:
+        case api.AttachInput() if request.HasField("start"):
+            details = _task_name(view, request.start.reference)
+            if command := request.start.exec.command:
+                action, details = "exec", f"{details}: {_program_of(command[0])}"
+        case api.ReadFilesRequest(stat_only=False):
+            details = f"from {_task_name(view, request.task_id)}"
+        case api.WriteFilesRequest() if request.task_id:
+            details = f"to {_task_name(view, request.task_id)}"
+        case api.ReadRootRequest(list_changes=False) | api.CommitContainerRequest():
+            details = _task_name(view, request.task_id)
+        case api.KillContainerRequest() if not containers.ends_run(view, request):
+            details = f"{_task_name(view, request.task_id)}: signal {request.signal}"
+        case api.SaveImageRequest():
+            details = ", ".join(request.references)
+        case api.PushImageRequest():
+            details = request.reference
+        case api.BuildImageRequest() if request.HasField("settings"):
+            details = f"started: {', '.join(request.settings.names) or 'an image without a name'}"
+        case api.RemoveVolumesRequest(dry_run=False):
+            details = ", ".join(place.name for place in (*request.volumes, *request.kept))
+        case api.PruneBackupsRequest(dry_run=False):
+            details = f"{request.origin}: {', '.join(request.series) or 'all ended series'}"
+        case api.BackupRequest():
+            details = "the cluster's state and keys"
+        case api.JoinTokensRequest(rotate_worker=False, rotate_manager=False):
+            details = "shown"
+        case api.UnlockKeyRequest(rotate=False) if (view.cluster() or api.Cluster()).spec.auto_lock:
+            details = "shown"
+        case _:
+            return None
+    record = _new_record(caller, stacks_named_by(view, request), details)
+    record.action = action or record.action
+    return record
+
+
+def describe_refusal(
+    view: View, caller: api.Caller, request: Message | None, reason: str
+) -> api.AuditRecord:
+    """Return the record of a refused call. `request` is None if it hasn't been read."""
+    stacks = stacks_named_by(view, request) if request is not None else ()
+    # The remedy in the later sentences would only lengthen the log.
+    details = reason.partition(". ")[0]
+    if caller.kind == api.CALLER_KIND_UNKNOWN:
+        details = f"No user has the token {caller.token_id}"
+    elif (target := _target_of(view, request)) not in details:
+        details = f"{target}: {details}"
+    record = _new_record(caller, stacks, details)
+    record.refused = True
+    if isinstance(request, api.AttachInput) and request.start.HasField("exec"):
+        record.action = "exec"
+    return record
+
+
+def _target_of(view: View, request: Message | None) -> str:
+    """Return the name of the one object that a request is about, or "" if it isn't obvious."""
+    fields = ("name", "reference", "service_id")
+    reference = next(filter(None, (getattr(request, field, "") for field in fields)), "")
+    service = view.service(reference)
+    return service.name if service is not None else reference[:NAME_LENGTH_MAX]
+
+
+def may_read(user: api.User, record: api.AuditRecord) -> bool:
+    """Return True for an admin, for the record's author, and for the owner of all its stacks."""
+    if is_admin(user) or (user.id and user.id == record.caller.user_id):
+        return True
+    return bool(record.stacks) and all(owns_stack(user, stack) for stack in record.stacks)
+
+
+def _new_record(caller: api.Caller, stacks: Iterable[str], details: str) -> api.AuditRecord:
+    data = blank_unprintable(redact_tokens(details)[: AUDIT_DETAILS_BYTES_MAX + 1]).encode()
+    if len(data) > AUDIT_DETAILS_BYTES_MAX:
+        data = data[: AUDIT_DETAILS_BYTES_MAX - 4] + b" ..."
+    names = sorted({stack[:NAME_LENGTH_MAX] for stack in stacks if stack})
+    return api.AuditRecord(
+        caller=caller,
+        action=action_of(caller.method),
+        stacks=names if len(names) <= AUDIT_STACKS_MAX else (),
+        details=data.decode(errors="ignore"),
+    )
+
+
+def _join_parts(parts: Iterable[str]) -> str:
+    """Join the distinct parts, and stop reading them when the record is full."""
+    kept: dict[str, None] = {}
+    for part in filter(None, parts):
+        kept[part] = None
+        if sum(map(len, kept)) > AUDIT_DETAILS_BYTES_MAX:
+            break
+    return "; ".join(kept)
+
+
+def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]) -> str:
+    old, new = change
+    row = new if new is not None else old
+    if row is None or isinstance(row, api.ServiceRevision | api.Release | api.Member):
+        return ""
+    if isinstance(row, api.Image):
+        return _describe_image(change, row)
+    name = _name_of(row)
+    if new is None or isinstance(row, api.Task):
+        return f"{name}: removed" if new is None else name
+    said = ", ".join(_describe_row(view, old, new, new_specs))
+    return f"{name}: {said}" if said else name
+
+
+def _describe_image(change: RowChange, row: api.Image) -> str:
+    before, after = ({*one.names} if isinstance(one, api.Image) else set[str]() for one in change)
+    said = [f"now named {name}" for name in sorted(after - before)]
+    said += [f"no longer named {name}" for name in sorted(before - after)]
+    if change.new is None:
+        said.append("removed")
+    return f"image {_short_image(row.id)}: {', '.join(said) or 'stored'}"
+
+
+def _describe_row(
+    view: View, old: StoreObject | None, new: StoreObject, new_specs: Mapping[str, Any]
+) -> Iterator[str]:
+    match old, new:
+        case api.Service() | None, api.Service():
+            key = revision_id(new.id, new.revision)
+            spec = new_specs.get(key) or view.spec(new.id, new.revision) or api.ServiceSpec()
+            yield from _describe_spec(old and view.spec(old.id, old.revision), spec)
+            # The row's other fields are the managers' own notes.
+            if old is not None and old.registry_auth != new.registry_auth:
+                yield "registry login changed"
+        case api.User() | None, api.User():
+            yield from _describe_user(old or api.User(), new)
+        case None, _:
+            yield "created"
+        case api.Cluster(), api.Cluster() if old.spec == new.spec and old.secrets != new.secrets:
+            keys = ", ".join(_changed_fields(old.secrets, new.secrets))
+            yield f"{keys.replace('_pem', '').replace('_', ' ')} replaced"
+        case api.Node(), api.Node() if old.spec.role != new.spec.role:
+            yield f"becomes a {NODE_ROLE.name_of(new.spec.role)}"
+        case api.VolumeRecord(abandoned=False), api.VolumeRecord(abandoned=True):
+            yield "abandoned"
+        case _:
+            yield from _as_changed(_changed_fields(old, new))
+
+
+def _describe_spec(old: api.ServiceSpec | None, new: api.ServiceSpec) -> Iterator[str]:
+    image = _short_image(new.task.container.image)
+    if old is None:
+        yield f"created with image {image}"
+        return
+    fields = _changed_fields(old, new)
+    if "image" in fields:
+        yield f"image {_short_image(old.task.container.image)} -> {image}"
+    if "replicated" in fields:
+        yield f"replicas {replicas_in(old)} -> {replicas_in(new)}"
+    yield from _as_changed([field for field in fields if field not in ("image", "replicated")])
+
+
+def _describe_user(old: api.User, new: api.User) -> Iterator[str]:
+    if old.spec != new.spec:
+        yield f"{'now' if old.id else 'created as'} {describe_rights(new.spec)}"
+    before, after = ({token.id for token in user.tokens} for user in (old, new))
+    yield from (f"token {key} created" for key in sorted(after - before))
+    yield from (f"token {key} removed" for key in sorted(before - after))
+
+
+def _as_changed(fields: list[str]) -> Iterator[str]:
+    if fields:
+        yield f"{', '.join(dict.fromkeys(fields))} changed"
+
+
+def _changed_fields(old: Message, new: Message) -> list[str]:
+    """Return the names of the fields that differ between two messages of one type."""
+    before, after = dict(old.ListFields()), dict(new.ListFields())
+    names: list[str] = []
+    for field in {**before, **after}:
+        if field.name in _UNNAMED_FIELDS or before.get(field) == after.get(field):
+            continue
+        if field.name in _OPENED_FIELDS and not field.is_repeated:
+            names += _changed_fields(getattr(old, field.name), getattr(new, field.name))
+        else:
+            names.append(field.name)
+    return names
+
+
+def _name_of(row: StoreObject) -> str:
+    match row:
+        case api.Service():
+            return row.name
+        case api.Task():
+            return f"task {task_name(row)}"
+        case api.Cluster():
+            return "cluster"
+        case api.Node():
+            names = [row.description.hostname]
+        case api.Transfer():
+            return f"{kind_name(row)} of {', '.join(row.volumes)}"
+        case api.VolumeRecord():
+            return f"volume {row.name} on {row.hostname}"
+        case _:
+            read_names = KIND_BY_TYPE[type(row)].names
+            names = read_names(row) if read_names else ()
+    return f"{noun_of(table_of(row))} {', '.join(names) or _short_image(row.id)}"
+
+
+def _short_image(image: str) -> str:
+    name, mark, digest = image.partition("sha256:")
+    return name + (mark + digest)[:_SHORT_DIGEST_LENGTH]
+
+
+def _task_name(view: View, reference: str) -> str:
+    if (service := view.service(reference)) is not None:
+        return service.name
+    try:
+        return _name_of(resolve.task(view, reference)).removeprefix("task ")
+    except InvalidRequest:
+        return reference
+
+
+def _program_of(word: str) -> str:
+    """Return the first word of a command. A whole command line may have been quoted as one word."""
+    return re.split(r"[\s=]", word.strip(), maxsplit=1)[0]

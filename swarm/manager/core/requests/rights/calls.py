@@ -1,0 +1,352 @@
+"""The lowest role for each method, and the objects that its request must name.
+
+A change is checked again as a finished transaction. But a transaction that changes nothing passes
+that check, and could tell whether a guess was right. So a call is refused before it is built.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from google.protobuf.message import Message
+
+from swarm import api
+from swarm.manager.core.controlapi import images, objects, resolve, transfers
+from swarm.manager.core.controlapi.copy_sources import find_source
+from swarm.manager.core.controlapi.ownership import (
+    stack_of_image_name,
+    stack_of_row,
+    stack_of_service_name,
+    stack_of_volume,
+)
+from swarm.manager.core.controlapi.stack_backups import find_origins
+from swarm.manager.core.controlapi.volume_choices import full_name
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.requests.rights.callers import identify_token, is_admin
+from swarm.manager.core.requests.rights.refusals import ask_for, refuse, require_stack
+from swarm.manager.core.requests.rights.transactions import (
+    check_image_name,
+    check_repository,
+    describe_row,
+    require_no_excess,
+)
+from swarm.manager.core.store import StoreObject, View, noun_of
+from swarm.manager.core.store.image_names import is_own, without_address
+from swarm.manager.core.volumes.records import get_record
+from swarm.model.isolation import confines_nothing
+from swarm.model.reference import scope_build_digest
+from swarm.model.stacks import owns_stack, stack_of_annotations
+from swarm.model.users import action_of, role_name
+from swarm.model.volumes import describe_volume
+
+_METHODS_BY_ROLE = {
+    api.USER_ROLE_VIEWER: """
+        GetCaller Audit AppendAudit GetCluster WatchManagers GetRegistry GetNode ListNodes
+        GetService ListServices ServiceHistory StackHistory GetTask ListTasks ServiceLogs Explain
+        GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
+        GetImage ListImages ListVolumes ListBackups ListCoverage ListTransfers ListBackupTargets
+        Stats GetUsage DiskUsage Watch WatchProblems Events RemoveToken
+    """,
+    api.USER_ROLE_DEPLOYER: """
+        CreateService UpdateService RunService RemoveService Plan
+        DeployStack RollbackStack EndCanaries RemoveStack
+        CreateSecret UpdateSecret RemoveSecret CreateConfig UpdateConfig RemoveConfig
+        CreateNetwork RemoveNetwork
+        TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
+        ResolveImages BuildImage CheckRegistryAccess
+        CreateVolume RemoveVolumeDefinition RemoveVolumes ChooseVolumes CreateTransfer
+        CancelTransfer
+        Attach ReadFiles WriteFiles ReadRoot CommitContainer ListProcesses
+        StartContainer StopContainer KillContainer
+    """,
+    api.USER_ROLE_ADMIN: """
+        UpdateCluster JoinTokens UnlockKey Backup UpdateNode RemoveNode Drill
+        RotateRoot RemoveStolenNode
+        CreateUser GetUser ListUsers UpdateUser RemoveUser CreateToken
+        CreateChannel GetChannel ListChannels RemoveChannel TestChannel
+        CreateBackupTarget UpdateBackupTarget RemoveBackupTarget PruneBackups
+        UpdateRegistry CreateRegistryCertificate
+    """,
+}
+# A method without an entry is for admins.
+LOWEST_ROLE: Mapping[str, api.UserRole.ValueType] = {
+    method: role for role, methods in _METHODS_BY_ROLE.items() for method in methods.split()
+}
+# Maps a request to the fields that refer to the rows that it changes.
+_CHANGED_BY_REQUEST: Mapping[type[Message], Sequence[tuple[type[StoreObject], str]]] = {
+    api.UpdateServiceRequest: [(api.Service, "service_id")],
+    api.RunServiceRequest: [(api.Service, "reference")],
+    api.RemoveServiceRequest: [(api.Service, "reference")],
+    api.EndCanariesRequest: [(api.Service, "service")],
+    api.StartContainerRequest: [(api.Service, "service_id")],
+    api.StopContainerRequest: [(api.Service, "id"), (api.Task, "id")],
+    api.UpdateSecretRequest: [(api.Secret, "secret_id")],
+    api.RemoveSecretRequest: [(api.Secret, "reference")],
+    api.UpdateConfigRequest: [(api.Config, "config_id")],
+    api.RemoveConfigRequest: [(api.Config, "reference")],
+    api.RemoveNetworkRequest: [(api.Network, "reference")],
+    api.RemoveVolumeDefinitionRequest: [(api.Volume, "reference")],
+    api.KillContainerRequest: [(api.Task, "task_id")],
+}
+_WATCHED_TABLES = (
+    api.TABLE_NODE,
+    api.TABLE_SERVICE,
+    api.TABLE_SERVICE_REVISION,
+    api.TABLE_TASK,
+    api.TABLE_NETWORK,
+    api.TABLE_SECRET,
+    api.TABLE_CONFIG,
+)
+# `ps` runs on the node. With other arguments it could be tricked into showing other processes.
+_PS_ARGUMENTS = ("", "-ef", "aux")
+_NO_PULL = "Use it in a service, whose nodes pull it themselves, or ask an admin."
+_REMOVE_IMAGES = "Remove your own images with `swarmctl image rm`."
+
+
+class _Named(NamedTuple):
+    """An object in a request. `action` is a text such as "change service shop_web"."""
+
+    stack: str
+    action: str
+    # The service or task in whose containers the call acts.
+    entered: StoreObject | None = None
+
+
+def check_call(view: View, user: api.User, method: str, request: Message) -> None:
+    """Raise Refused unless the user may make this call.
+
+    References to what is read become ids, in place, because a name can lead to another object a
+    moment later. A stream of requests is checked message by message.
+    """
+    if is_admin(user):
+        return
+    lowest = LOWEST_ROLE.get(method, api.USER_ROLE_ADMIN)
+    if user.spec.role < lowest:
+        action = f"use `{action_of(method)}`, which needs the role {role_name(lowest)}"
+        raise refuse(user, action)
+    for named in _find_named(view, request):
+        require_stack(user, named.stack, named.action)
+        if isinstance(named.entered, api.Service | api.Task):
+            _check_entry(view, user, named.entered, named.action)
+    _check_options(view, user, request)
+    for name in _image_names(view, request):
+        check_image_name(view, user, name)
+    _pin_references(view, request)
+    _confine_request(view, user, request)
+
+
+def stacks_named_by(view: View, request: Message) -> list[str]:
+    """Return the stacks of the objects that a request names, for its audit record."""
+    stacks: list[str] = []
+    with suppress(InvalidRequest):
+        stacks.extend(named.stack for named in _find_named(view, request))
+    with suppress(InvalidRequest):
+        stacks.extend(stack_of_image_name(view, name) for name in _image_names(view, request))
+    match request:
+        case api.CreateServiceRequest() | api.CreateNetworkRequest():
+            stacks.append(stack_of_annotations(request.spec.annotations))
+        case api.CreateSecretRequest() | api.CreateConfigRequest():
+            stacks.append(stack_of_annotations(request.spec.annotations))
+        case api.SaveImageRequest():
+            found = filter(None, (images.find(view, text) for text in request.references))
+            stacks += (stack_of_row(view, image) for image in found)
+        case _:
+            pass
+    return stacks
+
+
+def _find_named(view: View, request: Message) -> Iterator[_Named]:
+    """Yield the objects that must be the caller's own.
+
+    Raise InvalidRequest if an object to read is missing. A missing object to change is left to the
+    handler, because the request may be the retry of a removal.
+    """
+    match request:
+        case api.PlanRequest():
+            for change in request.changes:
+                for _, planned in change.ListFields():
+                    yield from _find_named(view, planned)
+        case api.DeployStackRequest() | api.RollbackStackRequest() | api.RemoveStackRequest():
+            yield _Named(request.name, f"change stack {request.name}")
+        case api.EndCanariesRequest() if not request.HasField("service"):
+            yield _Named(request.stack, f"change stack {request.stack}")
+        case api.StackHistoryRequest():
+            yield _Named(request.name, f"read stack {request.name}")
+        case api.CreateTransferRequest(stack=name) | api.ListBackupsRequest(stack=name) if name:
+            for stack in filter(None, (name, getattr(request, "as_name", ""))):
+                yield _Named(stack, f"use the backups of stack {stack}")
+        case api.ChooseVolumesRequest(service=name) if name:
+            yield _Named(stack_of_service_name(view, name), f"change service {name}")
+        case _:
+            for row in _find_changed(view, request):
+                yield _Named(stack_of_row(view, row), f"change {describe_row(row)}")
+            for verb, row in _find_read(view, request):
+                entered = row if verb == "enter" else None
+                yield _Named(stack_of_row(view, row), f"{verb} {describe_row(row)}", entered)
+            for name in _volume_names(view, request):
+                yield _Named(stack_of_volume(view, name), f"use the {describe_volume(name)}")
+
+
+def _find_changed(view: View, request: Message) -> Iterator[StoreObject]:
+    for row_type, name in _CHANGED_BY_REQUEST.get(type(request), ()):
+        with suppress(InvalidRequest):
+            yield resolve.find_object(view, row_type, getattr(request, name))
+
+
+def _find_read(view: View, request: Message) -> Iterator[tuple[str, StoreObject]]:
+    """Yield a verb, with each service or task whose details the call returns."""
+    match request:
+        case api.ServiceLogsRequest():
+            rows = resolve.services_or_tasks(view, request.references)
+            yield from (("read the logs of", row) for row in rows)
+        case api.ServiceHistoryRequest():
+            yield "read", resolve.service(view, request.reference)
+        case api.ExplainRequest() if request.HasField("service"):
+            yield "read", resolve.service(view, request.service)
+        case api.ExplainRequest() if request.HasField("task"):
+            yield "read", resolve.task(view, request.task)
+        case api.AttachInput() if request.HasField("start"):
+            yield "enter", resolve.service_or_task(view, request.start.reference)
+        case api.WriteFilesRequest(task_id=""):
+            pass
+        case (
+            api.ReadFilesRequest()
+            | api.WriteFilesRequest()
+            | api.ReadRootRequest()
+            | api.CommitContainerRequest()
+            | api.ListProcessesRequest()
+        ):
+            yield "enter", objects.require(view, api.Task, request.task_id)
+        case _:
+            pass
+
+
+def _pin_references(view: View, request: Message) -> None:
+    """Replace the references that `_find_read` has looked up with their ids."""
+    ids = [row.id for _, row in _find_read(view, request)]
+    match request:
+        case api.ServiceLogsRequest():
+            request.references[:] = ids
+        case api.ServiceHistoryRequest():
+            request.reference = ids[0]
+        case api.ExplainRequest() if ids:
+            setattr(request, request.WhichOneof("reference") or "", ids[0])
+        case api.AttachInput() if ids:
+            request.start.reference = ids[0]
+        case _:
+            pass
+
+
+def _check_entry(view: View, user: api.User, row: api.Service | api.Task, action: str) -> None:
+    """Raise Refused if a process in this container would have more rights than the user."""
+    service_id = row.service_id if isinstance(row, api.Task) else row.id
+    require_no_excess(view, user, view.spec(service_id, row.revision), action)
+    node = view.node(row.node_id) if isinstance(row, api.Task) else None
+    if node is not None and confines_nothing(node) and not user.spec.host_access:
+        remedy = f"Use a node with containers, or {ask_for(user, '--host-access')}"
+        raise refuse(user, f"{action}, because its node's runtime process confines nothing", remedy)
+
+
+def _volume_names(view: View, request: Message) -> list[str]:
+    match request:
+        case api.RemoveVolumesRequest():
+            return [place.name for place in request.volumes]
+        case api.ChooseVolumesRequest():
+            references = request.names
+        case api.ListBackupsRequest():
+            references = [request.volume]
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY):
+            return [find_source(view, request.volume)[0], request.as_name]
+        case api.CreateTransferRequest():
+            references = filter(None, (request.volume, request.as_name))
+        case _:
+            return []
+    return [full_name(view, reference) for reference in references]
+
+
+def _image_names(view: View, request: Message) -> list[str]:
+    """Return the names that a call gives to an image, or sends to a registry."""
+    match request:
+        case api.CheckRegistryAccessRequest() if request.push_name:
+            # Without a tag, this isn't the name with "latest". The push names its tag later.
+            return [request.push_name]
+        case api.BuildImageRequest():
+            texts = request.settings.names
+        case api.PullImageRequest() if not is_own(view, request.reference):
+            texts = [request.reference.partition("@")[0]]
+        case api.PushImageRequest():
+            texts = [request.reference]
+        case api.TagImageRequest():
+            texts = [request.target]
+        case api.CommitContainerRequest():
+            texts = filter(None, [request.name])
+        case _:
+            return []
+    return [images.normal_name(without_address(view, text)) for text in texts]
+
+
+def _check_options(view: View, user: api.User, request: Message) -> None:
+    """Refuse the forms of a method that reach beyond the user's stacks."""
+    action = ""
+    match request:
+        case api.PlanRequest():
+            if any(
+                one.HasField("update_node") or one.HasField("remove_node")
+                for one in request.changes
+            ):
+                action = "change nodes"
+        case api.WatchRequest():
+            if hidden := sorted(set(request.tables).difference(_WATCHED_TABLES)):
+                action = f"watch the table of each {noun_of(hidden[0])}"
+        case api.PruneImagesRequest() if request.only_caches or not request.image_ids:
+            raise refuse(user, "prune the images and caches of all stacks", _REMOVE_IMAGES)
+        case api.PullImageRequest():
+            for name in _image_names(view, request):
+                if not owns_stack(user, stack_of_image_name(view, name)):
+                    raise refuse(user, f"pull {name} into the cluster for all stacks", _NO_PULL)
+        case api.RemoveTokenRequest():
+            if identify_token(view, request.reference).user_id not in ("", user.id):
+                action = "revoke another user's token"
+        case api.RemoveVolumesRequest() if request.kept:
+            action = "remove kept folders"
+        case api.ListProcessesRequest() if request.ps_args not in _PS_ARGUMENTS:
+            raise refuse(user, "give these arguments to ps", "Use none, -ef or aux.")
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP):
+            action = "back up the cluster's state"
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY):
+            # A volume that the cluster hasn't placed may be bound to any folder of its node.
+            if get_record(view, *find_source(view, request.volume)) is None:
+                action = "copy data that no task has used"
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP | api.TRANSFER_KIND_MOVE):
+            pass
+        case api.CreateTransferRequest() | api.ListBackupsRequest():
+            if request.origin:
+                action = "choose with --from where backups are read"
+            elif request.stack:
+                for origin in find_origins(view, request.stack, ""):
+                    check_repository(view, user, origin.repository)
+            elif not getattr(request, "kept_id", ""):
+                subject = transfers.Subject(view, request.volume, request.node)
+                check_repository(view, user, subject.find_origin("")[1])
+        case _:
+            pass
+    if action:
+        raise refuse(user, action)
+
+
+def _confine_request(view: View, user: api.User, request: Message) -> None:
+    """Keep a call from using or changing what other stacks share with the user's."""
+    match request:
+        case api.ResolveImagesRequest():
+            for query in request.queries:
+                # The name selects a stored registry login.
+                if not owns_stack(user, stack_of_service_name(view, query.service_name)):
+                    query.ClearField("service_name")
+        case api.BuildImageRequest() if request.HasField("settings"):
+            request.settings.confined_user_id = "" if user.spec.host_access else user.id
+        case api.TagImageRequest():
+            # Other stacks would otherwise take this image for the result of their own builds.
+            (name,) = _image_names(view, request)
+            request.build_digests[:] = [scope_build_digest(d, name) for d in request.build_digests]
+        case _:
+            pass

@@ -1,0 +1,247 @@
+"""Checks a finished transaction against the rights of the user who asked for it."""
+
+from collections.abc import Mapping
+
+from swarm import api
+from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
+from swarm.manager.core.controlapi import images
+from swarm.manager.core.controlapi.ownership import (
+    RowChange,
+    changed_image_names,
+    check_not_nested,
+    row_changes,
+    stack_of_image_name,
+    stack_of_row,
+    stack_of_service,
+    stack_of_service_name,
+    stack_of_volume,
+)
+from swarm.manager.core.requests.rights.callers import is_admin
+from swarm.manager.core.requests.rights.proxy_labels import find_proxy_excess
+from swarm.manager.core.requests.rights.refusals import (
+    ask_for,
+    example_stack,
+    refuse,
+    refuse_name,
+    require_stack,
+)
+from swarm.manager.core.requests.rights.specs import Subject, find_excess
+from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
+from swarm.manager.core.store.image_names import without_address
+from swarm.manager.core.store.kinds import by_image
+from swarm.manager.core.store.objects import replacement_of
+from swarm.manager.core.volumes.groups import group_of
+from swarm.model.messages import copy_with
+from swarm.model.reference import image_key
+from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
+from swarm.model.stacks import owns_stack, stack_of_annotations, stack_of_name
+from swarm.model.tasks import is_terminal
+from swarm.model.units import truncate_id
+from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
+
+
+def check_transaction(view: View, user: api.User, transaction: api.Transaction) -> None:
+    """Raise Refused unless the user may make all of these changes.
+
+    The specs that a deployer without host access writes are marked as confined, in place.
+    """
+    if is_admin(user):
+        check_not_nested(view, transaction)
+        return
+    if _only_revokes_own_token(user, transaction):
+        return
+    has_status = any(change.HasField("task_status") for change in transaction.changes)
+    if has_status or (transaction.changes and user.spec.role != api.USER_ROLE_DEPLOYER):
+        raise refuse(user, "change anything")
+    changes = list(row_changes(view, transaction))
+    created = {new.id: new for old, new in changes if old is None and new is not None}
+    for change in changes:
+        _check_change(view, user, change, created)
+    revisions = [row for row in created.values() if isinstance(row, api.ServiceRevision)]
+    for row in () if user.spec.host_access else revisions:
+        row.spec.confined = True
+    if excess := find_proxy_excess(ProxyRoutes(view), user, revisions):
+        raise refuse(user, *excess)
+
+
+def _check_change(
+    view: View, user: api.User, change: RowChange, created: Mapping[str, StoreObject]
+) -> None:
+    old, new = change
+    if isinstance(old or new, api.Image):
+        _check_image(view, user, change)
+        return
+    if (
+        isinstance(old, api.VolumeRecord)
+        and isinstance(new, api.VolumeRecord)
+        and _is_own_consent(view, user, old, new)
+    ):
+        return
+    if old is not None:
+        require_stack(user, stack_of_row(view, old), f"change {describe_row(old)}")
+    if new is None:
+        return
+    subject = Subject(view, user, describe_row(new), created)
+    match new:
+        case api.Service():
+            # A service gets its name and its stack from a new revision, which is checked too.
+            is_same = isinstance(old, api.Service) and old.revision == new.revision
+            if not is_same and revision_id(new.id, new.revision) not in created:
+                raise refuse(user, f"give {subject.name} a spec that isn't part of this request")
+        case api.ServiceRevision():
+            _check_revision(subject, new)
+        case api.Secret() | api.Config() | api.Network():
+            is_same_type = isinstance(old, api.Secret | api.Config | api.Network)
+            _check_spec(subject, old.spec.annotations if is_same_type else None, new.spec)
+        case api.Transfer():
+            _check_transfer(view, user, new)
+        case _:
+            require_stack(user, stack_of_row(view, new), f"create {subject.name}")
+            if isinstance(new, api.Volume) and (excess := find_excess(subject, new)):
+                raise refuse(user, *excess)
+
+
+def _only_revokes_own_token(user: api.User, transaction: api.Transaction) -> bool:
+    if len(transaction.changes) != 1:
+        return False
+    [change] = transaction.changes
+    expected = copy_with(user)
+    del expected.tokens[:]
+    expected.tokens.extend(token for token in user.tokens if token in change.replace.user.tokens)
+    return expected != user and change == replacement_of(expected)
+
+
+def _is_own_consent(
+    view: View, user: api.User, old: api.VolumeRecord, new: api.VolumeRecord
+) -> bool:
+    """Return True if the change only says whether the user's services may leave the data.
+
+    They may have to leave a folder or a volume that belongs to no stack.
+    """
+    before, after = copy_with(old), copy_with(new)
+    writers = (*before.writers, *after.writers)
+    own = [w for w in writers if owns_stack(user, stack_of_service_name(view, w.service_name))]
+    for writer in own:
+        writer.may_leave_after = ""
+    return bool(own) and before == after
+
+
+def describe_row(row: StoreObject) -> str:
+    """Return a text such as "service shop_web"."""
+    match row:
+        case api.Service():
+            return f"service {row.name}"
+        case api.ServiceRevision():
+            return f"service {row.spec.annotations.name}"
+        case api.Task():
+            return f"a task of service {row.service_name}"
+        case api.Secret() | api.Config() | api.Network():
+            return f"{noun_of(table_of(row))} {row.spec.annotations.name}"
+        case api.Volume() | api.VolumeRecord():
+            return describe_volume(row.name)
+        case _:
+            return f"{noun_of(table_of(row))} {row.id}"
+
+
+def _check_revision(subject: Subject, row: api.ServiceRevision) -> None:
+    view, labels = subject.view, row.spec.annotations.labels
+    service = view.service(row.service_id)
+    old = view.spec(service.id, service.revision) if service is not None else None
+    _check_spec(subject, old.annotations if old is not None else None, row.spec)
+    if SNAPSHOT_BEFORE.label in labels or SNAPSHOT_AFTER.label in labels:
+        # These commands run in any of the service's tasks, which may have an admin's older spec.
+        tasks = view.tasks_of_service(row.service_id)
+        revisions = {task.revision for task in tasks if not is_terminal(task)}
+        revisions |= {service.task_revision, service.stable_revision} if service else set()
+        for revision in sorted(revisions - {0}):
+            action = f"run snapshot commands in {subject.name}"
+            require_no_excess(view, subject.user, view.spec(row.service_id, revision), action)
+
+
+def _check_spec(
+    subject: Subject,
+    old: api.Annotations | None,
+    spec: api.ServiceSpec | api.SecretSpec | api.ConfigSpec | api.NetworkSpec,
+) -> None:
+    user, new = subject.user, spec.annotations
+    stack = stack_of_annotations(new)
+    # An object keeps the name that an admin has given it, even without the stack's prefix.
+    if old is None or (old.name, stack_of_annotations(old)) != (new.name, stack):
+        if old is None and not owns_stack(user, stack):
+            raise refuse_name(user, subject.name, is_service=isinstance(spec, api.ServiceSpec))
+        require_stack(user, stack, f"write {subject.name}")
+        if stack_of_name(new.name) != stack:
+            action = f"put {subject.name} into stack {stack}"
+            raise refuse(user, action, f"Give it a name that begins with {stack}_.")
+    if excess := find_excess(subject, spec):
+        raise refuse(user, *excess)
+
+
+def require_no_excess(
+    view: View, user: api.User, spec: api.ServiceSpec | None, action: str
+) -> None:
+    """Raise Refused unless the user could have written this spec, and so may act in its tasks."""
+    if spec is None:
+        raise refuse(user, f"{action}, because it is being removed", "Choose another task.")
+    if excess := find_excess(Subject(view, user, "it"), spec):
+        raise refuse(user, f"{action}, because the user may not {excess.action}")
+
+
+def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
+    # A stack's folders are those that its services mount, and these services are checked below.
+    has_folders = bool(transfer.stack) and user.spec.host_access
+    for name in transfer.volumes or [""]:
+        if not (has_folders and is_folder(name)):
+            require_stack(user, stack_of_volume(view, name), f"copy the {describe_volume(name)}")
+    if transfer.repository:
+        check_repository(view, user, transfer.repository)
+    for name in transfer.sources:
+        # Only a repository tells whose a folder or a former anonymous volume was.
+        is_own = transfer.repository and (is_anonymous_name(name) or is_folder(name))
+        if not is_own and name not in transfer.volumes:
+            action = f"restore the {describe_volume(name)}"
+            require_stack(user, stack_of_volume(view, name), action)
+    for replica in group_of(view, transfer.volumes, transfer.node_id).replicas:
+        action = f"interrupt service {replica.service.name}"
+        require_stack(user, stack_of_service(view, replica.service.id), action)
+    if transfer.by_drain:
+        raise refuse(user, "cancel a move that belongs to a node's drain")
+
+
+def check_repository(view: View, user: api.User, name: str) -> None:
+    """Raise Refused unless the backups of the service with this name are the user's."""
+    require_stack(user, stack_of_service_name(view, name), f"use the backups of {name}")
+
+
+def _check_image(view: View, user: api.User, change: RowChange) -> None:
+    names = changed_image_names(change)
+    for name in names:
+        check_image_name(view, user, name)
+    if change.new is None and change.old is not None:
+        action = f"remove the image {truncate_id(change.old.id)}"
+        # Each push leaves images without a name, and nothing says whose they are.
+        if not names and not (isinstance(change.old, api.Image) and change.old.user_id == user.id):
+            raise refuse(user, f"{action}, which somebody else has added")
+        for row in images.revisions_needing(view, change.old.id):
+            needed = f"{action}, because of {describe_row(row)}"
+            require_stack(user, stack_of_row(view, row), needed)
+
+
+def check_image_name(view: View, user: api.User, name: str) -> None:
+    """Raise Refused unless the user may give this name, such as "shop/web:1", to an image.
+
+    A service gets the image behind its name at its next deployment, or at once if it has no digest.
+    """
+    action = f"use the image name {name}"
+    if not owns_stack(user, stack_of_image_name(view, name)):
+        example = example_stack(user)
+        remedy = f"Use a name such as {example}/web, or {ask_for(user, '--stack-add STACK')}"
+        raise refuse(user, action, remedy)
+    repository = name.rpartition(":")[0] or name
+    current = filter(None, (view.revision_row(row.id, row.revision) for row in view.services()))
+    for row in (*current, *view.find(api.ServiceRevision, by_image, name)):
+        image = row.spec.task.container.image.partition("@")[0]
+        if repository in image and image_key(without_address(view, image)) == name:
+            used = f"{action} of {describe_row(row)}"
+            require_stack(user, stack_of_row(view, row), used)
+            require_no_excess(view, user, row.spec, used)

@@ -1,0 +1,76 @@
+"""A deployment says what it does to data and backups, and is silent if it does nothing."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.controlapi import service
+from swarm.model.project_files import sent_file_name
+from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
+from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
+from tests.support.cores.placement import have, labelled
+from tests.support.cores.transfers import add_target
+
+
+@pytest.mark.parametrize("field", ["abandoned", "adopted"])
+def test_removal_omits_a_volume_that_a_user_decided_on(field) -> None:
+    cluster = cluster_with_rows()
+    cluster.deploy(db(replicas=0))
+    cluster.change_records(lambda row: setattr(row, field, True))
+    assert cluster.down() == ""
+
+
+@pytest.mark.parametrize(
+    ("replicas", "spec", "lineage", "warnings"),
+    [
+        (1, db(), "", ["gets back the data in g_db:/d. To"]),
+        (1, db(), "db", ["without later writes to a copy"]),
+        (1, db("found:/d"), "", ["no longer has"]),
+        (1, db(replicas=None), "", ["its mode has changed"]),
+        (None, as_job(db()), "", []),
+    ],
+)
+def test_namesake_is_told_what_it_inherits(replicas, spec, lineage, warnings) -> None:
+    cluster = cluster_with_rows(replicas=replicas)
+    cluster.down()
+    have(cluster, "a", "found")
+    cluster.change_records(lambda row: setattr(row, "lineage", lineage))
+    for warning, said in zip(warnings, cluster.deploy(spec).splitlines(), strict=True):
+        assert warning in said
+
+
+def test_only_a_stack_is_told_of_a_missing_volume() -> None:
+    cluster, spec = DataCluster(), db("bound:/b", "typo:/d", "found:/f", "n{{.Task.Slot}}:/n")
+    spec.task.container.mounts[0].volume_options.update(o="bind", device="/srv")
+    have(cluster, "a", "found")
+    assert "they start empty: typo." in cluster.deploy(spec)
+    single = service.create(cluster.store, db("new:/d", name="single"), cluster.ids, "ann")
+    assert cluster.submit(single) == ""
+
+
+def test_gap_in_the_backups_is_mentioned_once() -> None:
+    cluster, spec = cluster_with_rows("/srv:/x"), labelled(db("/srv:/x"), BACKUP.label, "offsite")
+    assert "/srv, which isn't backed up" in cluster.deploy(spec)
+    labelled(spec, BACKUP_SCHEDULE.label, "manual")
+    assert cluster.deploy(spec) == "Service g_db is no longer backed up on a schedule."
+    assert cluster.deploy(labelled(spec, "team")) == ""
+
+
+def test_service_without_data_loses_only_labelled_backups() -> None:
+    cluster = DataCluster()
+    add_target(cluster, "s3:host/bucket", is_default=True)
+    spec = labelled(db(replicas=0), BACKUP_SCHEDULE.label, "manual")
+    assert cluster.deploy(spec) == ""
+    for target in ("none", "offsite"):
+        assert cluster.deploy(labelled(spec, BACKUP.label, target)) == ""
+    assert "no longer backed up" in cluster.deploy(labelled(spec, BACKUP.label, "none"))
+
+
+def test_rollback_is_silent_about_files_and_same_secrets() -> None:
+    cluster, spec, file = DataCluster(), db(), sent_file_name("g", "db.conf")
+    for name in (file, "g_pw"):
+        spec.task.container.secrets.add(secret_name=name, file={"name": name})
+    password = api.SecretSpec(annotations={"name": "g_pw"}, data=b"same")
+    for text in (b"old", b"new"):
+        sent = api.SecretSpec(annotations={"name": file}, data=text)
+        cluster.deploy(spec, secrets=[password, sent])
+    assert cluster.roll_back_to(1) == ""

@@ -1,0 +1,40 @@
+"""A deployment warns once about each setting that expects a single machine."""
+
+from swarm import api
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.service import find_warnings_of_all
+from swarm.model.stacks import STACK_LABEL
+from tests.support.cores.data_cluster import DataCluster, db
+from tests.support.cores.small_cluster import SmallCluster
+
+
+def test_services_with_host_gateway_share_one_warning() -> None:
+    specs = [db(name=name) for name in ("a", "b", "c")]
+    for spec in specs:
+        spec.task.container.hosts.append("host-gateway host.docker.internal")
+    specs[2].task.placement.constraints.append("node.hostname==a")
+    cluster = SmallCluster()
+    cluster.add_node("a")
+    assert find_warnings_of_all(cluster.store, specs) == []
+    cluster.add_node("b")
+    (warning,) = find_warnings_of_all(cluster.store, specs)
+    assert warning.startswith("services a, b: host-gateway is the node that runs the task.")
+
+
+def test_shared_tmpfs_volume_gets_a_warning() -> None:
+    store, specs = DataCluster().store, [db("run:/run", name=name) for name in ("a", "b")]
+    assert find_warnings_of_all(store, specs) == []
+    for spec in specs:
+        spec.task.container.mounts[0].volume_options["type"] = "tmpfs"
+    assert find_warnings_of_all(store, specs[:1]) == []
+    (warning,) = find_warnings_of_all(store, specs)
+    assert warning.startswith("Volume run is in memory")
+
+
+def test_missing_external_volume_gets_a_warning() -> None:
+    cluster, spec = DataCluster(), db("made:/a", "typo:/b", "g_own:/d")
+    spec.task.container.mounts[2].volume_labels[STACK_LABEL] = "g"
+    cluster.submit(objects.create(api.Volume(id="made", name="made"), ""))
+    assert "don't exist, so they start empty: typo. " in cluster.deploy(spec)
+    spec.task.force_update = 1
+    assert cluster.deploy(spec) == ""

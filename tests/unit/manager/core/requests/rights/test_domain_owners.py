@@ -1,0 +1,281 @@
+"""No stack takes or breaks the routes of another (decision 93)."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.controlapi import networks, objects, service
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
+from swarm.manager.core.requests import requests
+from swarm.model.stacks import STACK_LABEL
+from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
+from tests.support.https import attacks
+from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SERVICES, SHOP, site_labels
+from tests.support.users import ROOT
+
+API = f"{BANK} && PathPrefix(`/api`)"
+
+
+class Sites(StacksWithUsers):
+    def add_deployer(self, stack: str, *domains: str) -> api.Caller:
+        return self.add_user(f"{stack}-ci", stacks=[stack], domains=domains)
+
+    def serve(self, caller: api.Caller, stack: str, labels: dict[str, str], text: str = "") -> None:
+        self.deploy(caller, stack, web_spec(stack, labels, text))
+
+
+def web_spec(stack: str, labels: dict[str, str], text: str = "") -> api.ServiceSpec:
+    spec = spec_of(f"{stack}_web", text)
+    spec.annotations.labels.update(labels)
+    return spec
+
+
+@pytest.fixture
+def cluster() -> Sites:
+    made = Sites()
+    made.remove_service(made.id_of("shop_web"))
+    made.serve(ROOT, "bank", site_labels("bank"))
+    return made
+
+
+@pytest.mark.parametrize("domain", ["shop.example.com", "*.example.com", "*"])
+def test_hostile_labels_are_refused(cluster: Sites, domain: str) -> None:
+    shop = cluster.add_deployer("shop", domain)
+    cluster.serve(shop, "shop", attacks.build_allowed())
+    for labels in attacks.REFUSED:
+        in_container = spec_of("shop_web")
+        in_container.task.container.labels.update(labels)
+        for spec in (web_spec("shop", labels), in_container):
+            with pytest.raises((Refused, FailedPrecondition), match="service shop_web"):
+                cluster.deploy(shop, "shop", spec)
+
+
+def test_narrowest_claim_to_a_domain_wins(cluster: Sites) -> None:
+    anybody, blog = cluster.add_deployer("shop", "*"), cluster.add_deployer("blog", "*.blog.test")
+    cluster.add_deployer("wiki", "wiki.blog.test")
+    cluster.serve(ROOT, "mail", site_labels("mail", "HostRegexp(`^.+[.]mail[.]test$`)"))
+    cluster.serve(ROOT, "lost", site_labels("lost", "HostRegexp(`.+`)", priority="1"))
+    for caller, stack, domain in (
+        (anybody, "shop", "a.blog.test"),
+        (anybody, "shop", "a.mail.test"),
+        (blog, "blog", "wiki.blog.test"),
+        (blog, "blog", "blog.test"),
+        (blog, "blog", "myblog.test"),
+        (cluster.deployer, "shop", "free.test"),
+    ):
+        with pytest.raises(Refused, match=f"--domain-add {domain} {caller.who}"):
+            cluster.serve(caller, stack, site_labels(stack, f"Host(`{domain}`)"))
+    cluster.serve(blog, "blog", site_labels("blog", "Host(`a.b.blog.test`)"))
+    cluster.serve(anybody, "shop", site_labels("shop", "Host(`free.test`)"))
+
+
+@pytest.mark.parametrize("domain", ["", "a*.test", "*.*.test", "10.0.0.1", "a.test/b", "A.test"])
+def test_user_gets_only_valid_domains(cluster: Sites, domain: str) -> None:
+    with pytest.raises(InvalidRequest, match="can't have the domain"):
+        cluster.add_deployer("shop", domain)
+
+
+@pytest.mark.parametrize(
+    ("labels", "words"),
+    [
+        (site_labels("shop", BANK), "bank_web already serves bank.example.com"),
+        (site_labels("shop", BANK, priority="1"), "Choose another domain"),
+        (site_labels("shop", f"{BANK} && Method(`POST`)"), "Choose another domain"),
+        (site_labels("shop", API, priority="1"), "priority above 24"),
+        (site_labels("shop", "HostRegexp(`.+`)", priority="0x20"), "priority below 24"),
+        (site_labels("shop", "Host(`*.example.com`)", priority="24"), "priority below 24"),
+        (site_labels("shop", r"HostRegexp(`^.+\.example\.com$`)"), "priority below 24"),
+        (site_labels("shop", f"{SHOP} && Path(`/a`) || PathPrefix(`/b`)"), "take /b from bank_web"),
+        (site_labels("bank", SHOP), "bank_web already has the Traefik router bank"),
+        ({f"{SERVICES}.bank.loadbalancer.server.port": "80"}, "has the Traefik service bank"),
+        ({"traefik.tcp.routers.shop.rule": "HostSNI(`bank.example.com`)"}, "already serves"),
+        ({f"{ROUTERS}.shop.tls.domains0].main": "a"}, "Correct its brackets"),
+    ],
+)
+def test_admin_cannot_break_another_stacks_route(cluster: Sites, labels, words: str) -> None:
+    with pytest.raises(FailedPrecondition, match=words):
+        cluster.serve(ROOT, "shop", labels)
+
+
+@pytest.mark.parametrize(
+    "labels",
+    [
+        site_labels("shop", API),
+        site_labels("shop", "Path(`/robots.txt`)", priority="99"),
+        site_labels("shop", f"{BANK} && Path(`/`)"),
+        site_labels("shop", BANK, entrypoints="intranet"),
+        site_labels("shop", "HostRegexp(`.+`)"),
+        site_labels("shop", "HostRegexp(`^[a-z]+[.]shop[.]example[.]com$`)"),
+        site_labels("shop", "PathPrefix(`/hook`) && Header(`X-Site`, `shop`)"),
+        site_labels("shop") | {"traefik.tls.options.a.cipherSuites[0]": "b"},
+        site_labels("shop") | {f"{MIDDLEWARES}.shop.basicAuth.usersFile": "/users"},
+        site_labels("bank") | {"traefik.enable": "false"},
+        {"traefik.tcp.routers.bank.rule": "HostSNI(`*`)"},
+    ],
+)
+def test_routes_that_leave_each_other_room_are_accepted(cluster: Sites, labels) -> None:
+    cluster.serve(ROOT, "shop", labels)
+    cluster.serve(ROOT, "bank", site_labels("bank", tls="true"))
+
+
+def test_path_for_all_hosts_leaves_other_paths_alone(cluster: Sites) -> None:
+    cluster.serve(ROOT, "bank", site_labels("bank", API, priority="1"))
+    cluster.serve(ROOT, "shop", site_labels("shop", "Path(`/robots.txt`)"))
+
+
+def test_route_moves_within_a_stack_or_with_its_service(cluster: Sites) -> None:
+    spec = web_spec("bank", site_labels("bank") | {STACK_LABEL: "blog"})
+    key = cluster.id_of("bank_web")
+    cluster.write(ROOT, lambda: service.update(cluster.store, key, 0, spec, ""))
+    cluster.serve(ROOT, "blog", site_labels("bank", priority="99"))
+
+
+def test_domain_is_free_when_its_service_is_removed(cluster: Sites) -> None:
+    # The reconciler hasn't deleted the service's revision yet.
+    cluster.apply([objects.remove(cluster.store, api.Service, cluster.id_of("bank_web"), "")])
+    made = service.create(cluster.store, web_spec("shop", site_labels("bank")), cluster.ids, "")
+    requests.check_transaction(cluster.store, cluster.user_of(ROOT), made)
+
+
+def test_colleague_with_a_narrower_domain_is_no_rival(cluster: Sites) -> None:
+    cluster.add_user("ann", stacks=["shop"], domains=["shop.example.com"])
+    cluster.serve(cluster.add_deployer("shop", "*"), "shop", site_labels("shop"))
+
+
+def test_deployer_changes_no_wildcard_or_shared_name(cluster: Sites) -> None:
+    deployer, wildcard = cluster.add_deployer("https", "*"), "Host(`*.shop.test`)"
+    cluster.serve(ROOT, "https", site_labels("https", wildcard))
+    for labels, words in (
+        (site_labels("https", wildcard, priority="99"), "without wildcards"),
+        (site_labels("https") | {f"{MIDDLEWARES}.https-redirect.compress": "true"}, "define the"),
+        ({"traefik.enable": "true"}, "without a router"),
+    ):
+        with pytest.raises(Refused, match=words):
+            cluster.serve(deployer, "https", labels)
+
+
+def test_one_change_adds_a_limited_amount_of_labels(cluster: Sites) -> None:
+    shop, rule = cluster.add_deployer("shop", "*"), "||".join(["Host(`a.test`)"] * 500)
+    most = site_labels("shop-a", rule) | site_labels("shop-b", rule)
+    long = {f"{MIDDLEWARES}.shop-{n}.addprefix.prefix": "/" * 4096 for n in range(16)}
+    for labels in (most, long):
+        with pytest.raises(Refused, match="so many proxy labels"):
+            cluster.serve(shop, "shop", labels | site_labels("shop"))
+    cluster.serve(shop, "shop", most)
+
+
+def test_longer_rule_may_not_hide_another_stacks_path(cluster: Sites) -> None:
+    cluster.serve(ROOT, "shop", site_labels("shop", API))
+    cluster.serve(ROOT, "bank", site_labels("bank", f"{BANK} && !PathPrefix(`/api`)"))
+    for more in ("|| Host(`www.bank.example.com`)", "&& !(PathPrefix(`/api`) && Path(`/x`))"):
+        with pytest.raises(FailedPrecondition, match=r"serves bank\.example\.com/api"):
+            cluster.serve(ROOT, "bank", site_labels("bank", f"{BANK} {more}"))
+
+
+def test_equal_middlewares_are_shared_until_one_changes(cluster: Sites) -> None:
+    key = f"{MIDDLEWARES}.shop-redirect.redirectscheme.scheme"
+    for stack in ("bank", "blog"):
+        cluster.serve(ROOT, stack, site_labels(stack) | {key: "https"})
+    with pytest.raises(FailedPrecondition, match="middleware shop-redirect"):
+        cluster.serve(ROOT, "blog", site_labels("blog") | {key: "http"})
+    shop = cluster.add_deployer("shop", "*")
+    with pytest.raises(FailedPrecondition, match="middleware shop-redirect"):
+        cluster.serve(shop, "shop", site_labels("shop") | {key: "https"})
+    with pytest.raises(FailedPrecondition, match="middleware shop-redirect"):
+        cluster.serve(shop, "shop", site_labels("shop", middlewares="shop-redirect"))
+
+
+def test_deployer_cannot_wait_for_another_stacks_name(cluster: Sites) -> None:
+    ambush = site_labels("shop", service="shop-pay")
+    cluster.serve(cluster.add_deployer("shop", "*"), "shop", ambush)
+    with pytest.raises(FailedPrecondition, match="shop_web already has the Traefik service"):
+        cluster.serve(ROOT, "shop-pay", site_labels("shop-pay"))
+
+
+def test_deployer_cannot_use_a_name_that_only_looks_own(cluster: Sites) -> None:
+    cluster.serve(ROOT, "bank", site_labels("shop", BANK))
+    labels = site_labels("shop-2", service="shop")
+    with pytest.raises(FailedPrecondition, match="bank_web already has the Traefik service shop"):
+        cluster.serve(cluster.add_deployer("shop", "*"), "shop", labels)
+
+
+def test_copies_of_accepted_labels_count_for_the_share(cluster: Sites) -> None:
+    shop, many = cluster.add_deployer("shop", "*"), " || ".join([SHOP] * 500)
+    specs = [web_spec("shop", site_labels("shop", many)) for _ in range(8)]
+    for number, spec in enumerate(specs):
+        spec.annotations.name += str(number)
+    cluster.deploy(shop, "shop", specs[0])
+    with pytest.raises(Refused, match="entries in the proxy"):
+        cluster.deploy(shop, "shop", *specs)
+
+
+def test_deployer_cannot_wait_at_a_path_of_a_future_site(cluster: Sites) -> None:
+    ambush = site_labels("shop", "Host(`blog.example.com`) && Path(`/login`)")
+    cluster.serve(cluster.add_deployer("shop", "*"), "shop", ambush)
+    cluster.serve(ROOT, "blog", site_labels("blog", "Host(`old.test`)"))
+    with pytest.raises(FailedPrecondition, match="shop_web already has the domain"):
+        cluster.serve(ROOT, "blog", site_labels("blog"))
+    cluster.add_user("trusted", stacks=["shop"], domains=["blog.example.com"])
+    cluster.serve(ROOT, "blog", site_labels("blog"))
+
+
+def test_deployer_without_domains_keeps_what_it_serves(cluster: Sites) -> None:
+    old = site_labels("web", API, middlewares="sso") | {"caddy": "shop.test"}
+    cluster.serve(ROOT, "shop", old)
+    cluster.serve(cluster.deployer, "shop", old | {f"{ROUTERS}.web.tls": "true"})
+    cluster.serve(ROOT, "bank", site_labels("bank", f"{BANK} && PathPrefix(`/app`)"))
+    with pytest.raises(FailedPrecondition, match="already has the domain"):
+        cluster.serve(cluster.deployer, "shop", site_labels("web", f"{BANK} && Path(`/login`)"))
+    with pytest.raises(Refused, match="label caddy"):
+        cluster.serve(cluster.deployer, "shop", old | {"caddy": "bank.example.com"})
+
+
+def test_existing_conflict_blocks_no_update(cluster: Sites) -> None:
+    unchecked = web_spec("shop", site_labels("bank"))
+    cluster.request(service.create(cluster.store, unchecked, cluster.ids, ""))
+    cluster.serve(ROOT, "bank", site_labels("bank"), "replicated {replicas: 2}")
+
+
+def test_only_one_of_two_concurrent_claims_succeeds(cluster: Sites) -> None:
+    def start(stack: str, rule: str):
+        spec = web_spec(stack, site_labels(stack, rule), "task {networks {network_id: 'none'}}")
+
+        def build() -> api.Transaction:
+            return service.create(cluster.store, spec, cluster.ids, "")
+
+        return requests.commit("", lambda: cluster.store, build, ROOT, cluster.now_ns)
+
+    first, second, unrelated = start("a", SHOP), start("b", SHOP), start("c", "")
+    results = cluster.apply([next(first), next(second), next(unrelated)]).results
+    assert [one.code for one in results] == [api.RESULT_OK, api.RESULT_VERSION, api.RESULT_OK]
+    with pytest.raises(FailedPrecondition, match="a_web already serves"):
+        second.send(results[1])
+
+
+def test_no_rollback_takes_back_a_domain(cluster: Sites) -> None:
+    cluster.obey()
+    text = "task {container {image: 'bad'}} update {failure_action: UPDATE_FAILURE_ACTION_ROLLBACK}"
+    cluster.serve(ROOT, "bank", {}, text)
+    cluster.serve(ROOT, "shop", site_labels("shop", BANK))
+    key = cluster.id_of("bank_web")
+    with pytest.raises(FailedPrecondition, match="shop_web already serves"):
+        cluster.write(ROOT, lambda: service.rollback(cluster.store, key, 0, cluster.now_ns, ""))
+    cluster.obey()
+    cluster.report(cluster.task_of("bank_web"), api.TASK_STATE_FAILED)
+    cluster.run()
+    assert "shop_web already serves" in cluster.store.service(key).update.message
+
+
+def test_labels_that_the_addon_ignores_get_a_warning(cluster: Sites) -> None:
+    tutorial = spec_of("shop_web")
+    tutorial.task.container.labels.update(
+        {"traefik.enable": "true", f"{ROUTERS}.a.entrypoints": "websecure"}
+    )
+    assert not service.find_warnings(cluster.store, tutorial)
+    for name in ("traefik-public", "traefik-certificates"):
+        spec = api.NetworkSpec(annotations=named(name))
+        cluster.request(networks.create(cluster.store, spec, cluster.ids, ""))
+    [warning] = service.find_warnings(cluster.store, tutorial)
+    for words in ("deploy.labels", "traefik-public", "server.port", "websecure to https"):
+        assert words in warning
+    served = web_spec("shop", site_labels("shop"), "task {networks {network_id: 'traefik-public'}}")
+    assert not service.find_warnings(cluster.store, served)
