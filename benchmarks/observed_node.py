@@ -3,7 +3,7 @@
 import time
 
 from swarm import api
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.names import NameTable

@@ -19,7 +19,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinStub
 from swarm.host.sockets.listener import allow_many_connections
-from swarm.model.networks import JOIN_PORT
+from swarm.model.networks.networks import JOIN_PORT
 from swarm.node.addresses import split_host_port
 from swarm.node.joining import bundle_of
 from swarm.node.listeners import CHANNEL_OPTIONS

@@ -86,7 +86,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-# swarmd doesn't start with another value. The list is that of swarm/model/host_access.py.
+# swarmd doesn't start with another value. The list is that of swarm/model/nodes/host_access.py.
 kinds="privileged|devices|host-network|host-pid|host-ipc|all"
 printf %s, "$allow" | grep -Eqxz "( *($kinds)? *,)+" ||
     fail "--allow $allow is invalid. Choose from $kinds, separated by commas." 125

@@ -12,9 +12,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from swarm.manager.core.leader.reconciler import Budget
-from swarm.model.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
-from swarm.model.scale import Scale
 
 GIB = 1 << 30
 CPU = 1_000_000_000

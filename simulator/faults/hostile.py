@@ -9,8 +9,8 @@ from simulator.invariants import CheckedCluster
 from simulator.workloads.client import Client
 from simulator.world import control
 from swarm import api
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import FROM_USER
-from swarm.model.message_limits import clamp_message
 
 # These forged labels make a node's description either just under or far over its size limit.
 _LABEL_LENGTH = 4_000

@@ -23,7 +23,7 @@ from simulator.world.manager_host import ManagerHost
 from simulator.world.network import NetworkFaults
 from swarm import api
 from swarm.manager.core import events as ev
-from swarm.model.host_access import KINDS
+from swarm.model.nodes.host_access import KINDS
 from swarm.worker.core import events as agent_events
 
 _Fault = Callable[[], control.Steps]

@@ -8,7 +8,7 @@ from simulator.world.loop import Wait
 from swarm import api
 from swarm.manager.core.controlapi import node
 from swarm.manager.core.store import Ids, View
-from swarm.model.networks import DEFAULT_DATA_PATH_PORT
+from swarm.model.networks.networks import DEFAULT_DATA_PATH_PORT
 from swarm.worker.core.network.reservations import Published
 
 

@@ -9,9 +9,9 @@ from simulator.invariants.rights import count_spare, may_write, needs_host_acces
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import Store, StoreChange, StoreObject
-from swarm.model.modes import is_job
-from swarm.model.runtimes import PROCESS_RUNTIME
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.nodes.runtimes import PROCESS_RUNTIME
+from swarm.model.services.modes import is_job
+from swarm.model.stacks.stacks import STACK_LABEL
 
 # The ids of the team's requests are TEAM.USER.NUMBER, and its services have this label.
 TEAM = "team"

@@ -9,8 +9,8 @@ from simulator.violation import Violation
 from simulator.world.load import Loads
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.modes import replicas_in, replicas_of
-from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, AUTOSCALE_MIN
+from swarm.model.services.modes import replicas_in, replicas_of
+from swarm.model.services.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, AUTOSCALE_MIN
 
 
 def check_autoscaling(mirror: Mirror, loads: Loads, changes: Sequence[StoreChange]) -> None:

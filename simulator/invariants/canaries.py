@@ -9,9 +9,9 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.modes import replicas_of
-from swarm.model.settings import CANARY
-from swarm.model.updates import has_canary, is_rolling_back
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.settings import CANARY
+from swarm.model.services.updates import has_canary, is_rolling_back
 
 _STAYS = "an update with a canary reaches no further replica"
 

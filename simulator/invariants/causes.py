@@ -13,11 +13,11 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.containers import is_container
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_scaled_to_zero, replicas_of
-from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
-from swarm.model.updates import has_canary, is_paused
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, is_scaled_to_zero, replicas_of
+from swarm.model.services.tasks import data_of, is_desired_running, is_terminal, slot_key
+from swarm.model.services.updates import has_canary, is_paused
 
 
 class CauseInvariants:

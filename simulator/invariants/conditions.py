@@ -11,7 +11,7 @@ from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.messages import copy_with
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.tasks import is_desired_running, is_terminal
 
 
 def check_conditions(mirror: Mirror, changes: Sequence[StoreChange]) -> None:

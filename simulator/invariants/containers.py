@@ -11,7 +11,7 @@ from simulator.world.agent_checks import list_files
 from simulator.world.containers import Container, Containers
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.tasks import is_desired_running, is_terminal
 
 
 class ContainerInvariants:

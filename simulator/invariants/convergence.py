@@ -19,12 +19,12 @@ from simulator.world.manager_host import ManagerHost
 from swarm import api
 from swarm.manager.core.consensus.raft.storage import NO_LIMIT
 from swarm.manager.core.store import Store, View
-from swarm.model.containers import is_container
-from swarm.model.modes import is_job, replicas_of
-from swarm.model.schedules import is_of_current_run, is_run_active, is_scheduled
-from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, replicas_of
+from swarm.model.services.schedules import is_of_current_run, is_run_active, is_scheduled
+from swarm.model.services.tasks import has_failed, is_desired_running, is_terminal, slot_key
+from swarm.model.services.updates import in_progress, is_paused
 from swarm.model.transfers import describe_transfer
-from swarm.model.updates import in_progress, is_paused
 
 # The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
 # the last snapshot are kept for slow followers.

@@ -11,7 +11,7 @@ from simulator.world.containers import Containers, Volume
 from simulator.world.repositories import Snapshot
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
-from swarm.model.settings import AUTOSCALE_MAX, MULTI_WRITER
+from swarm.model.services.settings import AUTOSCALE_MAX, MULTI_WRITER
 from swarm.model.units import NS_PER_HOUR
 
 _KEPT = "only a command about data deletes data"

@@ -16,9 +16,9 @@ from simulator.violation import Violation
 from simulator.world.loop import Loop
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.restart import RECOVERED_AFTER_NS
-from swarm.model.settings import RESTART_MAX_DELAY
-from swarm.model.tasks import SlotKey, has_failed, is_desired_running, slot_key
+from swarm.model.services.restart import RECOVERED_AFTER_NS
+from swarm.model.services.settings import RESTART_MAX_DELAY
+from swarm.model.services.tasks import SlotKey, has_failed, is_desired_running, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)

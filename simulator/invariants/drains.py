@@ -10,8 +10,8 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.containers import is_stopped
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.containers import is_stopped
+from swarm.model.services.tasks import is_desired_running
 
 
 class DrainInvariants:

@@ -10,8 +10,8 @@ from simulator.world.agent_checks import list_files
 from simulator.world.cluster import Cluster
 from swarm import api
 from swarm.manager.core.store import RowKey, Store, StoreChange
-from swarm.model.schedules import is_run_active
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.schedules import is_run_active
+from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.worker.core.state_machine import AgentCore
 
 _POLL_S = 0.5

@@ -10,9 +10,9 @@ from simulator.violation import Violation
 from simulator.world.cluster import Cluster
 from swarm import api
 from swarm.manager.core.store import Store
-from swarm.model.networks import ingress_ports, overlay_networks_of
-from swarm.model.scale import Scale
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.cluster.scale import Scale
+from swarm.model.networks.networks import ingress_ports, overlay_networks_of
+from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.worker.core.network.routes import TaskRoute
 
 _POLL_S = 0.5

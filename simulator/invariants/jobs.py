@@ -9,9 +9,9 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.modes import is_job
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
-from swarm.model.updates import is_paused
+from swarm.model.services.modes import is_job
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.services.updates import is_paused
 
 _RULE = "a service expires only after it has run"
 

@@ -8,7 +8,7 @@ from itertools import groupby
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
 
 # The final states of a task that ended without being told to stop.
 EXITED_STATES = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)

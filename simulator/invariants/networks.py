@@ -10,8 +10,8 @@ from simulator.violation import Violation
 from simulator.world.machine import MACHINE_ROUTE
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.networks import ip_of
-from swarm.model.tasks import is_terminal
+from swarm.model.networks.networks import ip_of
+from swarm.model.services.tasks import is_terminal
 
 ONE_OWNER = "an address has one owner"
 

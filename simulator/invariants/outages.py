@@ -10,7 +10,7 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.modes import is_job
+from swarm.model.services.modes import is_job
 
 # The 30 s of grace begin before the announcement is committed, and a commit can take long.
 _GRACE_MIN_S = 15.0

@@ -14,7 +14,7 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import slot_key
+from swarm.model.services.tasks import slot_key
 
 
 class OverlapInvariants:

@@ -24,7 +24,7 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import is_desired_running, slot_key
+from swarm.model.services.tasks import is_desired_running, slot_key
 
 
 class PlacementInvariants:

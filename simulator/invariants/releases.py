@@ -9,8 +9,8 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import SlotKey, slot_key
-from swarm.model.updates import is_paused
+from swarm.model.services.tasks import SlotKey, slot_key
+from swarm.model.services.updates import is_paused
 
 STACK = "releases"
 MIGRATION = f"{STACK}_migrate"

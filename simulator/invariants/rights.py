@@ -8,8 +8,8 @@ from fnmatch import fnmatchcase
 from simulator.world.agent_checks import list_host_access
 from swarm import api
 from swarm.model.limits import TASKS_PER_NODE_MAX
-from swarm.model.networks import HOST, NONE
-from swarm.model.stacks import PROJECT_LABEL, STACK_LABEL
+from swarm.model.networks.networks import HOST, NONE
+from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL
 
 
 def owns(user: api.UserSpec, stack: str) -> bool:

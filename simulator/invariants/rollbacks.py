@@ -12,12 +12,12 @@ from simulator.world.containers import JOB_IMAGE
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.messages import copy_with
-from swarm.model.modes import replicas_in
-from swarm.model.schedules import is_scheduled
-from swarm.model.settings import has_schedule
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.services.modes import replicas_in
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.settings import has_schedule
+from swarm.model.services.updates import is_paused
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_paused
 
 _SPARED = "clean-ups spare what a rollback needs"
 _AGREES = "a release's result agrees with what ran"

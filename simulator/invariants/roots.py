@@ -12,7 +12,7 @@ from simulator.world.roots import FIRST_ROOT, can_verify
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.store import StoreChange, View
-from swarm.model.roots import is_rotating, trusted_roots
+from swarm.model.cluster.roots import is_rotating, trusted_roots
 
 REACHABLE = "every ready node can reach the managers during a rotation"
 KEPT_FROM_THIEF = "no removed manager's disk holds the new key"

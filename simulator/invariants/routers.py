@@ -22,8 +22,8 @@ from simulator.world.machine import ADDRESSES
 from simulator.world.routers import Router
 from swarm import api
 from swarm.manager.core.store import Store
-from swarm.model.networks import LOCAL_SUBNET, LOCALHOST, SPARE_LOCAL_SUBNET, ip_of
-from swarm.model.tasks import is_terminal
+from swarm.model.networks.networks import LOCAL_SUBNET, LOCALHOST, SPARE_LOCAL_SUBNET, ip_of
+from swarm.model.services.tasks import is_terminal
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Route, link_device, strip_prefix
 from swarm.worker.core.network.reservations import Published

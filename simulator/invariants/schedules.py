@@ -8,8 +8,8 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.cron import next_time_ns
-from swarm.model.schedules import is_of_current_run, is_run_active, is_scheduled
+from swarm.model.services.schedules import is_of_current_run, is_run_active, is_scheduled
+from swarm.model.time.cron import next_time_ns
 
 _STARTED_BY_RUN = "only a due time or a request starts a scheduled job"
 

@@ -9,7 +9,7 @@ from simulator.trace import short_id, state
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import Store, StoreChange
-from swarm.model.tasks import SlotKey, slot_key
+from swarm.model.services.tasks import SlotKey, slot_key
 from swarm.worker.core.state_machine import AgentCore
 
 

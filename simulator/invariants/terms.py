@@ -11,11 +11,11 @@ from collections import Counter
 
 from simulator.world.agent_checks import list_host_access
 from swarm import api
-from swarm.model.containers import is_container
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_failed, is_desired_running
+from swarm.model.services.containers import is_container
+from swarm.model.services.tasks import has_failed, is_desired_running
+from swarm.model.services.updates import is_rolling_back
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_rolling_back
 
 # After this many failures in a row, a task can no longer blame its node.
 _EXCUSES_MAX = 3

@@ -11,9 +11,9 @@ from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.messages import copy_with
-from swarm.model.modes import replicas_of
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
-from swarm.model.updates import awaited_to_complete, in_progress, is_paused, writes_data
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.services.updates import awaited_to_complete, in_progress, is_paused, writes_data
 
 
 class UpdateInvariants:

@@ -16,8 +16,8 @@ from simulator.violation import Violation
 from simulator.world.containers import Containers, Volume
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.settings import MULTI_WRITER
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.settings import MULTI_WRITER
+from swarm.model.services.tasks import is_desired_running
 
 # One database keeps its data in this volume, whatever its service is called.
 ORDERS = "orders"

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks import wireguard_port
+from swarm.model.networks.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
     Element,

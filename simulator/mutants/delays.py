@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Rollouts, updating_until_ns
-from swarm.model.updates import in_progress
+from swarm.model.services.updates import in_progress
 
 
 @mutant(updating_until_ns)

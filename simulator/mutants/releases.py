@@ -9,8 +9,8 @@ from simulator.patching import Real, mutant, stub
 from swarm import api
 from swarm.manager.core.orchestrator import depends_on
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.model import health
-from swarm.model.tasks import SlotKey
+from swarm.model.services import health
+from swarm.model.services.tasks import SlotKey
 
 
 @mutant(PassContext.target_revision)

@@ -21,9 +21,9 @@ from simulator.world.containers import BROKEN_IMAGE, LONG_GRACE_S
 from swarm import api
 from swarm.manager.core.controlapi import node, objects, service, volume_choices
 from swarm.manager.core.store import Ids, View
-from swarm.model.containers import is_container
-from swarm.model.modes import is_job, is_per_node, with_replicas
-from swarm.model.settings import MULTI_WRITER, REBALANCE, SCHEDULE, has_schedule
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, is_per_node, with_replicas
+from swarm.model.services.settings import MULTI_WRITER, REBALANCE, SCHEDULE, has_schedule
 from swarm.model.units import NS_PER_SECOND
 
 # Some clients get a one-second timeout, so that they give up without knowing a request's outcome.

@@ -16,7 +16,7 @@ from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes.holds import may_return
 from swarm.manager.core.volumes.records import get_record, records_of_task
-from swarm.model.tasks import data_of, is_desired_running
+from swarm.model.services.tasks import data_of, is_desired_running
 
 # These numbers name the two users' clients. No other client has them.
 _OWNER, _ADVISED = 90, 91

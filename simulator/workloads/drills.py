@@ -7,8 +7,8 @@ from simulator.world.cluster import Cluster
 from swarm import api
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import RandomIds, Store, View
-from swarm.model.modes import is_per_node
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.tasks import is_desired_running
 
 PREDICTED = "a drill predicts which services stay down"
 # This leaves time for an election, the node's timeout, and slow starts of the new tasks.

@@ -15,8 +15,8 @@ from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from swarm import api
 from swarm.manager.core.controlapi import networks, resolve
 from swarm.manager.core.store import Ids, StoreChange, View
-from swarm.model import settings
 from swarm.model.messages import copy_with
+from swarm.model.services import settings
 from swarm.model.units import NS_PER_SECOND
 
 # The clients of these users are numbered from here.

@@ -9,8 +9,8 @@ from simulator.invariants.volumes import ORDERS
 from simulator.workloads.client import is_own
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.containers import is_container
-from swarm.model.modes import is_job
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job
 from swarm.model.units import NS_PER_SECOND
 
 # A workload, one of its steps, and a value that is true if a change shows this step.

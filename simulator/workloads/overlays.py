@@ -9,7 +9,7 @@ from simulator.world import control
 from swarm import api
 from swarm.manager.core.controlapi import networks
 from swarm.manager.core.store import View
-from swarm.model.modes import is_job
+from swarm.model.services.modes import is_job
 
 # This network has so few addresses that they are soon reused and sometimes run out.
 _SMALL = "small"

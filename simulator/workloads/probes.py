@@ -37,9 +37,9 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit, requests, rights
 from swarm.manager.core.store import Store
 from swarm.model.messages import copy_with
-from swarm.model.networks import NONE
-from swarm.model.runtimes import PROCESS_RUNTIME
-from swarm.model.stacks import PROJECT_LABEL, STACK_LABEL
+from swarm.model.networks.networks import NONE
+from swarm.model.nodes.runtimes import PROCESS_RUNTIME
+from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL
 
 # The team puts this into variables and configs.
 PRIVATE_TEXT = "hunter2"

@@ -16,7 +16,7 @@ from swarm.manager.core.requests import requests
 from swarm.manager.core.store import Store
 from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_per_node, with_replicas
+from swarm.model.services.modes import is_per_node, with_replicas
 
 
 def check_reports(cluster: Cluster) -> None:

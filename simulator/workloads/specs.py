@@ -10,13 +10,13 @@ from simulator.world.containers import BROKEN_IMAGE, JOB_IMAGE
 from simulator.world.machine import ADDRESSES, ZONE, ZONES
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.model import settings
-from swarm.model.autoscaling import policy_of
-from swarm.model.host_access import needed_access
-from swarm.model.networks import LOCALHOST
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.networks.networks import LOCALHOST
+from swarm.model.nodes.host_access import needed_access
+from swarm.model.services import settings
+from swarm.model.services.autoscaling import policy_of
+from swarm.model.services.updates import is_paused
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_paused
 
 _REPLICAS_PER_NODE_AT_REST = 2
 _COMPLETIONS_MAX = 6

@@ -28,7 +28,7 @@ from swarm.manager.core.controlapi.stack_backups import find_origins, new_stack_
 from swarm.manager.core.controlapi.stack_restores import new_stack_restore, new_stack_undo
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 
 # This number names the user's client. No other client has it.
 _CLIENT = 93

@@ -13,10 +13,10 @@ from swarm import api
 from swarm.manager.core.controlapi import containers, service
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Ids, View
-from swarm.model.containers import is_container, is_stopped, new_container_spec
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.containers import is_container, is_stopped, new_container_spec
+from swarm.model.services.tasks import is_desired_running, is_terminal
+from swarm.model.services.updates import in_progress
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import in_progress
 
 _NAME = "docker"
 _TIMEOUT_S = 5.0

@@ -16,8 +16,8 @@ from swarm import api
 from swarm.manager.core.controlapi import backup_targets, objects, resolve, service, transfers
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
-from swarm.model.modes import with_replicas
-from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
+from swarm.model.services.modes import with_replicas
+from swarm.model.services.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.transfers import has_ended
 
 # This number names the user's client. No other client has it.

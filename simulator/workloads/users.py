@@ -17,9 +17,9 @@ from swarm import api
 from swarm.manager.core.controlapi import objects, resolve, service, stack, users
 from swarm.manager.core.store import Ids, View
 from swarm.model.limits import TASKS_PER_NODE_MAX
-from swarm.model.networks import NONE
-from swarm.model.settings import SCHEDULE
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.networks.networks import NONE
+from swarm.model.services.settings import SCHEDULE
+from swarm.model.stacks.stacks import STACK_LABEL
 
 _TIMEOUT_S = 5.0
 _ADMIN = api.Caller(kind=api.CALLER_KIND_SOCKET, who="root")

@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.core.controlapi import volumes
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import View
-from swarm.model.tasks import is_terminal
+from swarm.model.services.tasks import is_terminal
 from swarm.worker.core import events
 
 

@@ -8,7 +8,7 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import RowKey
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.core.task import Phase, TaskStateMachine
 from swarm.worker.runtime.port import TaskFile, TaskRun

@@ -20,9 +20,9 @@ from simulator.world.loop import Restartable
 from simulator.world.roots import can_verify
 from simulator.world.volume_steps import StepRunner
 from swarm import api
-from swarm.model.containers import is_container
-from swarm.model.networks import ip_of
-from swarm.model.tasks import is_terminal
+from swarm.model.networks.networks import ip_of
+from swarm.model.services.containers import is_container
+from swarm.model.services.tasks import is_terminal
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.routes import RouteRows
 from swarm.worker.core.state_machine import AgentConfig, AgentCore

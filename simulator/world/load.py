@@ -10,8 +10,8 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
-from swarm.model.autoscaling import policy_of
-from swarm.model.modes import replicas_of
+from swarm.model.services.autoscaling import policy_of
+from swarm.model.services.modes import replicas_of
 from swarm.model.units import NS_PER_SECOND
 
 if TYPE_CHECKING:

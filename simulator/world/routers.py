@@ -13,7 +13,7 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from simulator.world.loop import Process, Signal, spawn
 from swarm import api
-from swarm.model.networks import DEFAULT_DATA_PATH_PORT
+from swarm.model.networks.networks import DEFAULT_DATA_PATH_PORT
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import (
     LINK_PREFIX,

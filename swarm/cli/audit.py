@@ -14,9 +14,9 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, tabulate
 from swarm.client.operations.filters import parse_moment
+from swarm.model.cluster.users import record_to_json
 from swarm.model.limits import AUDIT_RECORDS_MAX
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.users import record_to_json
 
 _COLUMNS = tuple(
     Column(field, field.upper())

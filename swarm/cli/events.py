@@ -15,7 +15,7 @@ from swarm.cli.output.inspect import parse_template
 from swarm.client.operations.filters import matcher, parse_moment
 from swarm.model.docker.events import event_to_json
 from swarm.model.gotemplate import Template, TemplateError, to_json
-from swarm.model.times import fixed_nano
+from swarm.model.time.times import fixed_nano
 
 
 @docker_command("events", help="Get real time events from the server")

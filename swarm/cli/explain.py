@@ -14,9 +14,9 @@ from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client
 from swarm.client.operations.logs import read_tail, suggest_import
 from swarm.model import units
-from swarm.model.conditions import conditions_of
+from swarm.model.cluster.problems import describe_problem
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
-from swarm.model.problems import describe_problem
+from swarm.model.nodes.conditions import conditions_of
 
 _LOG_LINES = 5
 # Show the logs of at most this many failing replicas.

@@ -23,7 +23,7 @@ from swarm.model.docker.container import container_to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.service import service_to_json
 from swarm.model.docker.task import task_to_json
-from swarm.model.reference import InvalidReference, parse
+from swarm.model.images.reference import InvalidReference, parse
 
 # A string of 64 hex digits is a valid image ID but not a valid image name.
 _BARE_ID = re.compile(r"[0-9a-f]{64}")

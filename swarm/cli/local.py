@@ -21,7 +21,7 @@ from swarm.local import cluster as clusters
 from swarm.local import partition, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
-from swarm.model.runtimes import RUNTIME_HELP
+from swarm.model.nodes.runtimes import RUNTIME_HELP
 
 _COLUMNS = (
     Column("Name", "NAME"),

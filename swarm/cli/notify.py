@@ -14,7 +14,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.model.limits import CHANNEL_URL_LENGTH_MAX
-from swarm.model.stacks import stack_of
+from swarm.model.stacks.stacks import stack_of
 
 _COLUMNS = (
     Column("ID", "ID", default=False),

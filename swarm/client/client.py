@@ -18,7 +18,7 @@ from swarm.client.connection import Connection, retry_on_conflict
 from swarm.client.contexts import DEFAULT, choose_name, find_managers, save_token
 from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.client.errors import SwarmError
-from swarm.model.acting import claimed_name
+from swarm.model.calls.acting import claimed_name
 from swarm.model.limits import HANG_TIMEOUT_S, REPOSITORY_WORK_S_MAX
 
 Item = TypeVar("Item")

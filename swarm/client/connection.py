@@ -36,8 +36,8 @@ from swarm.client.errors import (
     WorkerNodeError,
 )
 from swarm.client.tokens import find_token_problem, is_from_former_root
-from swarm.model.acting import Visitor
-from swarm.model.rejections import (
+from swarm.model.calls.acting import Visitor
+from swarm.model.calls.rejections import (
     IMAGE_CONFLICT,
     NEEDED_BY_RELEASE,
     NOT_A_MANAGER,

@@ -13,8 +13,8 @@ from typing import Any, cast
 
 from swarm.client.errors import SwarmError
 from swarm.host import regular_file
-from swarm.model.login import Login
-from swarm.model.reference import parse, server_of
+from swarm.model.images.login import Login
+from swarm.model.images.reference import parse, server_of
 
 _HELPER_TIMEOUT_S = 60.0
 # Credential helpers use this username when the secret is an identity token.

@@ -15,8 +15,8 @@ from swarm import api
 from swarm.compose.disk import Disk, has_files, is_in_project, is_missing_file
 from swarm.compose.path_volumes import PathVolume, PathVolumes
 from swarm.compose.stack import Stack
-from swarm.model.project_files import IMPORTED_LABEL, map_sent_targets, move_path
-from swarm.model.stacks import ONE_OFF_OF_LABEL
+from swarm.model.stacks.project_files import IMPORTED_LABEL, map_sent_targets, move_path
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
 from swarm.model.volumes import clean_path, is_inside
 
 # A node gives a new volume this mode, owner and group.

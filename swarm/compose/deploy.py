@@ -9,10 +9,10 @@ from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.host_access import parse_device_request
 from swarm.compose.tree import Scalar, at_path
-from swarm.model import defaults
 from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
-from swarm.model.modes import drop_inapplicable_settings
+from swarm.model.services import defaults
+from swarm.model.services.modes import drop_inapplicable_settings
 from swarm.model.units import parse_bytes, parse_cpus, quota_to_nano_cpus
 
 _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {

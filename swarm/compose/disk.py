@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from pathlib import PurePosixPath
 from typing import NamedTuple, Protocol
 
-from swarm.model.project_files import move_path
+from swarm.model.stacks.project_files import move_path
 from swarm.model.volumes import is_inside
 
 # Git can't store an empty folder, so people put one of these files into it.

@@ -11,8 +11,8 @@ from typing import Any
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.model.defaults import with_defaults
 from swarm.model.messages import copy_with
+from swarm.model.services.defaults import with_defaults
 
 # These lists are merged item by item. Any other list that has changed is replaced as a whole.
 _KEY_BY_LIST: Mapping[str, Callable[[Any], str]] = {

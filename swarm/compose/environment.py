@@ -14,7 +14,7 @@ from swarm.compose.project import Contents
 from swarm.compose.reading import Files
 from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
-from swarm.model.security_options import seccomp_profile_of
+from swarm.model.containers.security_options import seccomp_profile_of
 
 # Values of the environment variables used by included Compose files, keyed by (location, name).
 Values: TypeAlias = dict[tuple[Place, str], str]

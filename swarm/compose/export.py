@@ -14,13 +14,13 @@ from swarm import api
 from swarm.compose.service_spec import CONDITIONS
 from swarm.compose.traefik import DOMAINS_KEY, split_domains
 from swarm.compose.yaml_text import dump_plain
-from swarm.model.defaults import FILE_MODE, with_defaults
+from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import enum_names
-from swarm.model.modes import mode_name, replicas_in
-from swarm.model.networks import PREDEFINED, format_host_port
-from swarm.model.ports import address_of
-from swarm.model.security_options import format_security_options
-from swarm.model.stacks import (
+from swarm.model.networks.networks import PREDEFINED, format_host_port
+from swarm.model.networks.ports import address_of
+from swarm.model.services.defaults import FILE_MODE, with_defaults
+from swarm.model.services.modes import mode_name, replicas_in
+from swarm.model.stacks.stacks import (
     CONTAINER_NAME_LABEL,
     DEFAULT_NETWORK,
     is_internal_label,

@@ -12,9 +12,14 @@ from swarm.compose.path_volumes import PathVolume
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.sent_files import Listing, merge_listings
 from swarm.compose.stack import Stack
-from swarm.model.file_target import target_path
+from swarm.model.containers.file_target import target_path
 from swarm.model.messages import copy_with
-from swarm.model.project_files import PATH_LABEL, SENT_LABEL_PREFIX, move_path, sent_file_name
+from swarm.model.stacks.project_files import (
+    PATH_LABEL,
+    SENT_LABEL_PREFIX,
+    move_path,
+    sent_file_name,
+)
 from swarm.model.volumes import clean_path, is_inside
 
 # Modes don't depend on the client's umask, so that all checkouts give the same spec.

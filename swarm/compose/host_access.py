@@ -8,8 +8,13 @@ from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_text
-from swarm.model.devices import ALL_DEVICES, check_device, parse_device, parse_device_count
-from swarm.model.security_options import parse_security_options
+from swarm.model.containers.devices import (
+    ALL_DEVICES,
+    check_device,
+    parse_device,
+    parse_device_count,
+)
+from swarm.model.containers.security_options import parse_security_options
 
 # These unsupported security options would only give a container more rights.
 _LOOSENING_OPTION = re.compile(r"(systempaths|writable-cgroups|unmask)([=:].*)?|label[=:]nested")

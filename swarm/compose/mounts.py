@@ -11,10 +11,10 @@ from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project, RelativePath
 from swarm.compose.tree import Scalar
-from swarm.model import defaults
-from swarm.model.container_values import check_subpath
+from swarm.model.containers.templated_values import check_subpath
 from swarm.model.docker import enum_names
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.services import defaults
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
 from swarm.model.volumes import apply_tmpfs_option, is_inside, is_named_volume
 

@@ -14,7 +14,7 @@ from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
 from swarm.model.limits import AUX_ADDRESSES_MAX
-from swarm.model.networks import (
+from swarm.model.networks.networks import (
     ALIAS,
     DOCKER_OPTION_PREFIX,
     HOST,
@@ -27,7 +27,7 @@ from swarm.model.networks import (
     parse_subnet,
     split_link,
 )
-from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
+from swarm.model.stacks.stacks import DEFAULT_NETWORK, STACK_LABEL
 
 # Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
 _DRIVERS = ("", OVERLAY, "bridge")

@@ -14,8 +14,8 @@ from swarm.compose.disk import Disk
 from swarm.compose.errors import ComposeError
 from swarm.compose.path_volumes import PathVolumes
 from swarm.compose.stack import Stack
-from swarm.model.modes import is_per_node
-from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.units import join_names
 
 

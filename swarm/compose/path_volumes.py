@@ -9,13 +9,8 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.compose.stack import Stack
-from swarm.model.project_files import (
-    IMPORTED_LABEL,
-    IMPORTING_LABEL,
-    PATH_LABEL,
-    hash_path,
-)
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.project_files import IMPORTED_LABEL, IMPORTING_LABEL, PATH_LABEL, hash_path
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.volumes import is_named_volume
 
 _NOT_IN_A_NAME = re.compile(r"[^a-zA-Z0-9_.-]+")

@@ -10,7 +10,7 @@ from swarm.compose.project import Note
 from swarm.model.docker import enum_names
 from swarm.model.limits import PORT_MAX
 from swarm.model.messages import copy_with
-from swarm.model.ports import merge_duplicates, parse_port_range, set_address
+from swarm.model.networks.ports import merge_duplicates, parse_port_range, set_address
 
 
 def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:

@@ -26,10 +26,10 @@ from swarm.compose.path_volumes import PathVolume
 from swarm.compose.project import Note
 from swarm.compose.sent_files import Listing, find_excess, list_files
 from swarm.compose.stack import Stack
-from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import SENT_BYTES_MAX, SENT_FILES_MAX
-from swarm.model.modes import is_per_node
-from swarm.model.project_files import IMPORTED_LABEL
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_per_node
+from swarm.model.stacks.project_files import IMPORTED_LABEL
 from swarm.model.units import bytes_size
 from swarm.model.volumes import is_inside
 

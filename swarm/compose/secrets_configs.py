@@ -11,7 +11,7 @@ from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 
 _Spec = TypeVar("_Spec", api.SecretSpec, api.ConfigSpec)
 _SOURCES = ("file", "environment", "content")

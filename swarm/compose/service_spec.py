@@ -23,9 +23,9 @@ from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, at_path
-from swarm.model.defaults import LOG_DRIVER
-from swarm.model.placeholders import escape_foreign_templates
-from swarm.model.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
+from swarm.model.services.defaults import LOG_DRIVER
+from swarm.model.services.placeholders import escape_foreign_templates
+from swarm.model.stacks.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
 
 _RETRIES_MAX = 2**31 - 1
 CONDITIONS: dict[str, api.DependencyCondition.ValueType] = {

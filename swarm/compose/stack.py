@@ -22,10 +22,10 @@ from swarm.compose.service_spec import image_of, service_spec
 from swarm.compose.traefik import apply_domains, check_unique_domains, recommend_lbswarm
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.compose.workflow import Workflow
+from swarm.model.images.reference import IMAGE_CONTEXT
 from swarm.model.messages import copy_with
-from swarm.model.project_files import move_path
-from swarm.model.reference import IMAGE_CONTEXT
-from swarm.model.stacks import short_name
+from swarm.model.stacks.project_files import move_path
+from swarm.model.stacks.stacks import short_name
 from swarm.model.volumes import is_inside
 
 _COMPLETED = "service_completed_successfully"

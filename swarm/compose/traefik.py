@@ -9,7 +9,7 @@ from swarm.compose.fields import Fields
 from swarm.compose.project import Note
 from swarm.compose.tree import as_listing, as_text, at_path
 from swarm.model.messages import copy_with
-from swarm.model.ports import parse_port_range, uses_traefik
+from swarm.model.networks.ports import parse_port_range, uses_traefik
 from swarm.model.traefik import short_form
 from swarm.model.traefik.domains import PUBLIC_NETWORK
 

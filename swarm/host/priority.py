@@ -6,7 +6,7 @@ import os
 import re
 from pathlib import Path
 
-from swarm.model.oom_scores import DAEMON_OOM_SCORE, compute_oom_score
+from swarm.model.containers.oom_scores import DAEMON_OOM_SCORE, compute_oom_score
 
 log = logging.getLogger(__name__)
 

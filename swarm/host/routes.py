@@ -8,7 +8,7 @@ from ipaddress import IPv4Network, collapse_addresses
 from itertools import islice
 
 from swarm.model.limits import ROUTES_MAX
-from swarm.model.networks import ROUTER_SUBNET, parse_route
+from swarm.model.networks.networks import ROUTER_SUBNET, parse_route
 
 # A machine that speaks BGP can have a million routes.
 _LINES_MAX = 10_000

@@ -17,7 +17,7 @@ from swarm.images.dockerfile import (
     split_words,
     unused_stages,
 )
-from swarm.model.reference import image_key
+from swarm.model.images.reference import image_key
 
 _PLATFORM_FLAG = "--platform="
 

@@ -11,7 +11,7 @@ from itertools import accumulate
 
 from swarm.images.dockerfile import Instruction, sources_of, split_words
 from swarm.images.dockerignore import to_regex
-from swarm.model.reference import image_key
+from swarm.model.images.reference import image_key
 
 # Variables, escapes and wildcards across folders are left to the builder.
 _UNCLEAR_PATH = re.compile(r"[$\\`]|\*\*")

@@ -9,7 +9,7 @@ from swarm import api
 from swarm.images.layout import Descriptor, Layout
 from swarm.images.pieces import list_digest
 from swarm.model.docker.image import created_ns
-from swarm.model.manifests import platforms_of
+from swarm.model.images.manifests import platforms_of
 
 
 def describe_image(layout: Layout, descriptor: Descriptor, names: Sequence[str]) -> api.Image:

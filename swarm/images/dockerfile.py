@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from itertools import takewhile
 
-from swarm.model import reference
+from swarm.model.images import reference
 from swarm.model.limits import DOCKERFILE_BYTES_MAX
 
 INSTRUCTIONS = frozenset(

@@ -13,9 +13,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
 from swarm.images import dockerfile
+from swarm.model.containers.signals import signal_number
 from swarm.model.docker import json_values as values
 from swarm.model.docker.json_values import Json
-from swarm.model.signals import signal_number
 from swarm.model.units import parse_duration
 
 _MAPS = ("Labels", "ExposedPorts", "Volumes")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from swarm.model.reference import is_loopback, parse
+from swarm.model.images.reference import is_loopback, parse
 
 
 @dataclass(slots=True)

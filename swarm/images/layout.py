@@ -22,10 +22,10 @@ from swarm.host.trees import BLOCK_BYTES
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.pieces import piece_list
 from swarm.images.room import check_more
-from swarm.model import reference as references
-from swarm.model.architectures import go_architecture
+from swarm.model.images import reference as references
+from swarm.model.images.architectures import go_architecture
+from swarm.model.images.manifests import manifests_for, media_type_of
 from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX
-from swarm.model.manifests import manifests_for, media_type_of
 
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 NAME = "org.opencontainers.image.ref.name"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 
 from swarm.images.dockerfile import Instruction
-from swarm.model.architectures import go_architecture
+from swarm.model.images.architectures import go_architecture
 
 _AUTOMATIC_NAME = re.compile("(BUILD|TARGET)(PLATFORM|OS|ARCH|VARIANT)")
 

@@ -29,15 +29,15 @@ from urllib.request import (
 
 from swarm import api
 from swarm.images.insecure import InsecureRegistries, plain_http_message, untrusted_message
-from swarm.model.login import Login
-from swarm.model.manifests import (
+from swarm.model.images.login import Login
+from swarm.model.images.manifests import (
     INDEX_TYPES,
     MANIFEST_TYPES,
     manifests_for,
     media_type_of,
     platforms_of,
 )
-from swarm.model.reference import DOCKER_HUB, Reference, is_loopback, server_of
+from swarm.model.images.reference import DOCKER_HUB, Reference, is_loopback, server_of
 
 _TIMEOUT_S = 15.0
 # A registry may verify and move a large blob before it answers an upload.

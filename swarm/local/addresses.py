@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.local.errors import LocalError
-from swarm.model.networks import JOIN_PORT, agent_port
+from swarm.model.networks.networks import JOIN_PORT, agent_port
 
 SHARED_HOST = "127.0.0.1"
 NODES_MAX = 200

@@ -21,7 +21,7 @@ from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
 from swarm.model.docker.access import Access
 from swarm.model.limits import HANG_TIMEOUT_S
-from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.model.units import format_count
 from swarm.node.addresses import METRICS_PORT
 from swarm.worker.runtime.monitored import power_failure

@@ -14,7 +14,7 @@ from swarm.local.failover import MANAGERS, WORKERS, Failover
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage
 from swarm.local.writers import Writers, find_lost, remove_all
-from swarm.model.reference import DEMO_NAME
+from swarm.model.images.reference import DEMO_NAME
 
 SERVICE = "failover"
 _WRITERS = "failover-write"

@@ -9,7 +9,7 @@ from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, LocalNode
 from swarm.local.stage import Stage, port_flag
 from swarm.local.writers import Writers
-from swarm.model.reference import DEMO_NAME
+from swarm.model.images.reference import DEMO_NAME
 
 MANAGERS, WORKERS = 3, 2
 _REPLICAS = 3

@@ -12,7 +12,7 @@ from swarm.client.endpoints import parse_endpoints
 from swarm.local import processes
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, LocalCluster, LocalNode
-from swarm.model.networks import FAULTY_FALLBACKS
+from swarm.model.networks.networks import FAULTY_FALLBACKS
 
 _POLL_S = 0.05
 _INFO_TIMEOUT_S = 2.0

@@ -19,8 +19,8 @@ from swarm.local.errors import LocalError
 from swarm.local.failover import MANAGERS, WORKERS, Failover
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage
-from swarm.model.reference import DEMO_NAME
-from swarm.model.runtimes import DEMO_RUNTIME, RUNTIME_HELP
+from swarm.model.images.reference import DEMO_NAME
+from swarm.model.nodes.runtimes import DEMO_RUNTIME, RUNTIME_HELP
 from swarm.worker.runtime.builtin_images.demo import has_static_busybox
 
 SERVICE = "web"

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from swarm.local.record import LocalNode
-from swarm.model.runtimes import DRIVERS
+from swarm.model.nodes.runtimes import DRIVERS
 from swarm.worker.builds.sandbox import list_sandboxes, remove_sandbox
 from swarm.worker.network.router import remove_router
 from swarm.worker.runtime.monitored.power_failure import kill_node

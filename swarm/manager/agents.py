@@ -30,9 +30,9 @@ from swarm.host.background import Background
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.manager import Manager
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, USAGE_REPORTS_MAX
-from swarm.model.message_limits import clamp_message
-from swarm.model.networks import has_networks
+from swarm.model.networks.networks import has_networks
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ import json
 import logging
 
 from swarm.manager.core.store.audit import AuditLog
-from swarm.model.users import record_to_json
+from swarm.model.cluster.users import record_to_json
 
 log = logging.getLogger("swarm.audit")
 

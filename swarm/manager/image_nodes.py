@@ -18,8 +18,8 @@ from swarm.manager.agents import Agents
 from swarm.manager.core.dispatcher.image_peers import ImagePeers
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import FROM_NODE, HANG_TIMEOUT_S
-from swarm.model.message_limits import clamp_message
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import issue_ticket
 

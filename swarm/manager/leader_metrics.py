@@ -18,11 +18,11 @@ from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
 from swarm.manager.core.volumes.coverage import judge_service_coverage
 from swarm.manager.manager import Manager
-from swarm.model.conditions import conditions_of, is_blocked
-from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND, UPDATE_STATE
-from swarm.model.modes import desired_tasks, is_job
-from swarm.model.stacks import stack_of
+from swarm.model.nodes.conditions import conditions_of, is_blocked
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import desired_tasks, is_job
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import NANO_CPUS, NS_PER_SECOND
 
 _Row = TypeVar("_Row")

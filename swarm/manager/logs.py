@@ -20,8 +20,8 @@ from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.host.background import cancel_and_wait
 from swarm.manager.manager import AgentSession, Manager
-from swarm.model.log_positions import LogPositions
-from swarm.model.tasks import is_terminal
+from swarm.model.containers.log_positions import LogPositions
+from swarm.model.services.tasks import is_terminal
 
 # A slow client must not block the agent's connection. Once this many bytes of logs are buffered for
 # a client, pause its subscriptions until the buffer is half empty.

@@ -21,7 +21,7 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.leader_metrics import LeaderMetrics
 from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import NODE_STATE, TASK_STATE
-from swarm.model.tasks import has_failed
+from swarm.model.services.tasks import has_failed
 from swarm.model.units import NS_PER_SECOND
 
 # The alert about slow disks needs a bucket that ends at 0.1 s.

@@ -1,4 +1,4 @@
-"""Units, defaults, image references and states shared by managers, workers and clients.
+"""The rules that managers, workers and clients share, with a folder for each noun.
 
-Nothing in this package does I/O.
+Nothing in this package does I/O. Code that has only one user belongs with that user.
 """

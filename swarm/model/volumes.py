@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 from swarm import api
-from swarm.model.defaults import TMPFS_MODE
+from swarm.model.services.defaults import TMPFS_MODE
 
 # Volumes on these network, in-memory or kernel file systems don't tie a task to a node.
 _NOT_ON_DISK = re.compile(

@@ -1,7 +1,7 @@
 """The addresses that a node listens on and advertises.
 
 A manager listens on two neighbouring ports. New nodes join through 2377, and all other traffic uses
-mutual TLS on 2378. `swarm.model.networks` derives the ports of the registry and the agent.
+mutual TLS on 2378. `swarm.model.networks.networks` derives the ports of the registry and the agent.
 """
 
 import errno
@@ -13,7 +13,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.model.networks import JOIN_PORT, join_host_port, node_port_of, partition_host_port
+from swarm.model.networks.networks import (
+    JOIN_PORT,
+    join_host_port,
+    node_port_of,
+    partition_host_port,
+)
 from swarm.node.errors import AddressError
 
 METRICS_PORT = 9323  # Docker's port for metrics, which Prometheus' examples expect

@@ -14,7 +14,7 @@ from swarm.host.background import Background
 from swarm.host.sockets.unix_path import short_path
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
-from swarm.model.local_calls import CONTROL_SOCKET
+from swarm.model.calls.local_calls import CONTROL_SOCKET
 
 # A shared pool would remember a failed connection after the agent has restarted.
 _OPTIONS = (("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1))

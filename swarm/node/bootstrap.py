@@ -24,10 +24,10 @@ from swarm.manager.core.controlapi import cluster
 from swarm.manager.core.controlapi.node import new_node
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.storage.raft_disk import Opened, RaftDisk
-from swarm.model.features import FEATURE_LEVEL
-from swarm.model.generic_resources import parse_generic_resources
+from swarm.model.calls.message_limits import clamp_message
+from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.limits import FROM_NODE
-from swarm.model.message_limits import clamp_message
+from swarm.model.nodes.generic_resources import parse_generic_resources
 from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig
 from swarm.node.joining import bundle_of

@@ -22,8 +22,8 @@ from functools import partial
 from pathlib import Path
 
 from swarm.host.sockets.unix_path import is_listening
-from swarm.model.networks import agent_port
-from swarm.model.runtimes import AUTOMATIC_DRIVERS
+from swarm.model.networks.networks import agent_port
+from swarm.model.nodes.runtimes import AUTOMATIC_DRIVERS
 from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError, StateFormatError

@@ -17,10 +17,10 @@ from typing import Any, cast
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.images.insecure import parse_entry
 from swarm.model.docker.access import Access
-from swarm.model.generic_resources import parse_generic_resources
-from swarm.model.host_access import parse_allowed
-from swarm.model.networks import JOIN_PORT
-from swarm.model.runtimes import RUNTIMES
+from swarm.model.networks.networks import JOIN_PORT
+from swarm.model.nodes.generic_resources import parse_generic_resources
+from swarm.model.nodes.host_access import parse_allowed
+from swarm.model.nodes.runtimes import RUNTIMES
 from swarm.node.addresses import split_host_port
 from swarm.node.errors import AddressError
 from swarm.security.redaction import redact_tokens

@@ -23,8 +23,8 @@ from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError
-from swarm.model.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
-from swarm.model.rejections import NOT_IN_A_SWARM, ON_A_WORKER
+from swarm.model.calls.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
+from swarm.model.calls.rejections import NOT_IN_A_SWARM, ON_A_WORKER
 from swarm.node import restoring
 from swarm.node.agent_control import call_agent, stream_from_agent
 from swarm.node.errors import DISK_ERRORS, AddressError, NodeError

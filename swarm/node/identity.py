@@ -3,7 +3,7 @@
 import logging
 from datetime import UTC, datetime
 
-from swarm.model.networks import JOIN_PORT
+from swarm.model.networks.networks import JOIN_PORT
 from swarm.node.addresses import (
     LOOPBACK,
     ROUTE_PROBES,

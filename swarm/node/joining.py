@@ -22,7 +22,7 @@ from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
 from swarm.model.limits import JOIN_CALL_S
 from swarm.model.messages import copy_with
-from swarm.model.networks import JOIN_PORT, join_address_of, join_host_port, node_port_of
+from swarm.model.networks.networks import JOIN_PORT, join_address_of, join_host_port, node_port_of
 from swarm.node.addresses import Addresses, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS

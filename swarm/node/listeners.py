@@ -29,7 +29,7 @@ from swarm.manager.api.join import CertificatesApi
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
 from swarm.model.limits import MESSAGE_BYTES_MAX
-from swarm.model.networks import join_host_port
+from swarm.model.networks.networks import join_host_port
 from swarm.node.addresses import Addresses, resolve_host
 from swarm.node.errors import AddressError, ListenError
 from swarm.security.tls import limit_strangers

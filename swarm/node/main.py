@@ -22,8 +22,8 @@ from swarm.host.priority import (
     prefer_this_session,
 )
 from swarm.host.sockets.listener import allow_many_connections
-from swarm.model.host_access import ALLOW_HELP
-from swarm.model.runtimes import RUNTIME_HELP
+from swarm.model.nodes.host_access import ALLOW_HELP
+from swarm.model.nodes.runtimes import RUNTIME_HELP
 from swarm.node import config as settings
 from swarm.node.agent_process import Stop
 from swarm.node.config import ConfigError, NodeConfig, reload_config

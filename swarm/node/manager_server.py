@@ -39,7 +39,7 @@ from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster
 from swarm.manager.rehearsals import Rehearsals
 from swarm.manager.storage.raft_disk import RaftDisk
-from swarm.model.networks import join_address_of, join_host_port, partition_host_port
+from swarm.model.networks.networks import join_address_of, join_host_port, partition_host_port
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
 from swarm.node.join_port import serve_join_port

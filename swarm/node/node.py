@@ -21,9 +21,9 @@ from swarm.host.trees import remove_tree
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
-from swarm.model.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.limits import HANG_TIMEOUT_S
-from swarm.model.networks import agent_port
+from swarm.model.networks.networks import agent_port
 from swarm.node import bootstrap, errors
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
 from swarm.node.agent_process import AgentProcess, Stop

@@ -19,8 +19,8 @@ from swarm.host.sockets.connection_limit import ConnectionLimit
 from swarm.host.sockets.listener import Listener, bind, choose_family
 from swarm.manager.probes import payload_of
 from swarm.model import limits
-from swarm.model.features import FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE
-from swarm.model.networks import agent_port, join_host_port, partition_host_port
+from swarm.model.cluster.features import FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE
+from swarm.model.networks.networks import agent_port, join_host_port, partition_host_port
 from swarm.node.addresses import Addresses, is_local_address
 from swarm.node.errors import JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from swarm.host.sockets.activation import serve_on_demand
-from swarm.model.networks import registry_port
+from swarm.model.networks.networks import registry_port
 from swarm.node.addresses import Addresses
 from swarm.node.listeners import bind_when_free
 

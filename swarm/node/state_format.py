@@ -7,7 +7,7 @@ and older releases wrote none. deploy/install.sh makes the same check.
 from pathlib import Path
 
 from swarm.host.disk import write_durably
-from swarm.model.features import OLDER_RELEASE_ADVICE
+from swarm.model.cluster.features import OLDER_RELEASE_ADVICE
 from swarm.node.errors import StateFormatError
 
 _FILE = "format"

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
-from swarm.model.acting import is_valid_name
+from swarm.model.calls.acting import is_valid_name
 from swarm.security.certificates import Role, identity_of
 from swarm.security.errors import AccessDenied, SecurityError
 

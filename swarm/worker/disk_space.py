@@ -10,9 +10,9 @@ from pathlib import Path
 
 from swarm import api
 from swarm.host.disk_usage import read_disks
-from swarm.model.containers import container_name_of
+from swarm.model.images.reference import is_demo
 from swarm.model.limits import FROM_NODE
-from swarm.model.reference import is_demo
+from swarm.model.services.containers import container_name_of
 from swarm.model.units import human_size, truncate_id
 from swarm.worker.core import cleanup, disk_items, events
 from swarm.worker.core.task import TaskStateMachine

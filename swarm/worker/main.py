@@ -37,12 +37,12 @@ from swarm.host.priority import keep_code_in_memory, prefer_this_process
 from swarm.host.signals import handle_signal
 from swarm.host.sockets.listener import allow_many_connections
 from swarm.images.layout import Layout
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.docker.access import Access
-from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
-from swarm.model.message_limits import clamp_message
-from swarm.model.networks import join_host_port
-from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.networks.networks import join_host_port
+from swarm.model.nodes.generic_resources import parse_generic_resources
+from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from swarm import api
 from swarm.client import Client
-from swarm.model.schedules import last_ended_run
+from swarm.model.services.schedules import last_ended_run
 from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until
 

@@ -15,7 +15,7 @@ import pytest
 from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.images import room
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
 from swarm.worker.builds import private_engine
 from swarm.worker.builds.private_engine import NO_NETWORK_WARNING, PROXY_WARNING
 from swarm.worker.core import effects, events

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.model.features import OLDER_RELEASE_ADVICE
-from swarm.model.host_access import KINDS
+from swarm.model.cluster.features import OLDER_RELEASE_ADVICE
+from swarm.model.nodes.host_access import KINDS
 from tests.support.needs import find_program, needs
 from tests.support.paths import ROOT
 

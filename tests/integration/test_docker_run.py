@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from swarm.model.containers import REMOVE_AFTER_NS
+from swarm.model.services.containers import REMOVE_AFTER_NS
 from tests.support.docker.cli import DockerCli
 from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until

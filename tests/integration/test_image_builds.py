@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from swarm.images.context import Folder
-from swarm.model.login import Login
+from swarm.model.images.login import Login
 from swarm.worker.runtime.docker import loopback_registry
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.port import RuntimeRefused

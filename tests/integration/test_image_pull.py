@@ -13,7 +13,7 @@ import pytest
 from swarm import api
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Layout
-from swarm.model.login import Login
+from swarm.model.images.login import Login
 from swarm.security.certificates import (
     create_root,
 )

@@ -29,8 +29,8 @@ from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.errors import Unavailable
 from swarm.manager.transport import RAFT_ID_METADATA
 from swarm.model import limits
-from swarm.model.acting import ACTS_AS, Visitor
-from swarm.model.login import Login
+from swarm.model.calls.acting import ACTS_AS, Visitor
+from swarm.model.images.login import Login
 from swarm.model.messages import copy_with
 from swarm.node.daemon_api import ControlOnSocket
 from swarm.node.errors import JoinError

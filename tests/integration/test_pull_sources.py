@@ -15,8 +15,8 @@ import pytest
 
 from swarm import api
 from swarm.images.layout import Layout
-from swarm.model.login import Login
-from swarm.model.reference import image_key
+from swarm.model.images.login import Login
+from swarm.model.images.reference import image_key
 from swarm.security.certificates import Role, create_root
 from swarm.security.tickets import issue_ticket
 from swarm.worker.api.guard import Guard

@@ -12,7 +12,7 @@ import pytest
 
 from swarm.cli.main import main
 from swarm.client.registry_logins import RegistryLogins, registry_auth
-from swarm.model.reference import server_of
+from swarm.model.images.reference import server_of
 from tests.support.images.registry import Registry
 
 # A fake Docker credential helper that stores one login in a file and records its arguments.

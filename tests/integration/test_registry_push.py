@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.model.architectures import go_architecture
-from swarm.model.login import Login
-from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
+from swarm.model.images.architectures import go_architecture
+from swarm.model.images.login import Login
+from swarm.model.images.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
 from swarm.security.certificates import create_request
 from swarm.security.user_tokens import format_token, parse_token
 from tests.support.docker.cli import DockerCli

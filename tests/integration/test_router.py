@@ -25,9 +25,9 @@ import dns.query
 import pytest
 
 from swarm import api
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, ROUTER_PACKETS_PER_TASK
-from swarm.model.networks import wireguard_port
-from swarm.model.scale import Scale
+from swarm.model.networks.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan

@@ -21,8 +21,8 @@ import pytest
 
 from swarm import api
 from swarm.host.priority import choose_oom_score
-from swarm.model.devices import parse_device, parse_gpus
-from swarm.model.security_options import parse_security_options
+from swarm.model.containers.devices import parse_device, parse_gpus
+from swarm.model.containers.security_options import parse_security_options
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.model.reference import is_demo
+from swarm.model.images.reference import is_demo
 from swarm.worker.runtime.builtin_images import demo
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.select import choose_runtime, driver_class

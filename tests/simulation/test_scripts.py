@@ -32,12 +32,12 @@ from swarm import api
 from swarm.manager.core.controlapi import networks, service
 from swarm.manager.core.controlapi.transfers import new_move
 from swarm.manager.core.store import snapshot
-from swarm.model.containers import new_container_spec
-from swarm.model.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
-from swarm.model.networks import NONE
-from swarm.model.scale import Scale
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.networks.networks import NONE
+from swarm.model.services.containers import new_container_spec
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.simulation.planted_bugs import (
     BUGS,
     CONVERGES,

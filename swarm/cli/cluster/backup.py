@@ -27,7 +27,7 @@ from swarm.cli.volume.lost import restore_lost
 from swarm.client import Client, SwarmError
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
-from swarm.model.schedules import is_scheduled
+from swarm.model.services.schedules import is_scheduled
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import join_names, truncate_id
 

@@ -13,7 +13,7 @@ from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.client import Client
 from swarm.client.operations.roots import follow_rotation
-from swarm.model.roots import issuer_of, root_id_of
+from swarm.model.cluster.roots import issuer_of, root_id_of
 from swarm.model.units import join_names
 
 # Healthy nodes renew within this time, and aren't worth a line.

@@ -14,7 +14,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client.operations.system import reclaimable_bytes
-from swarm.model.reference import display_image
+from swarm.model.images.reference import display_image
 from swarm.model.units import human_size, truncate_id
 
 Row = dict[str, object]

@@ -25,11 +25,15 @@ from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.values import int_between
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
-from swarm.model import defaults
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import ApiError
-from swarm.model.host_access import ALLOW_HELP, parse_allowed
-from swarm.model.networks import DEFAULT_ADDRESS_POOL, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_LENGTH
+from swarm.model.networks.networks import (
+    DEFAULT_ADDRESS_POOL,
+    DEFAULT_DATA_PATH_PORT,
+    DEFAULT_SUBNET_LENGTH,
+)
+from swarm.model.nodes.host_access import ALLOW_HELP, parse_allowed
+from swarm.model.services import defaults
 
 _UNITS = "(ns|us|ms|s|m|h)"
 advertise_addr_option = click.option(

@@ -23,7 +23,7 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import Value, docker_bool_option, list_option, metavar
 from swarm.cli.framework.session import Session
 from swarm.gateways.dashboard.access import IpNetwork, Login, NamedByProxy, Policy, ReadOnly
-from swarm.model.networks import join_host_port, partition_host_port
+from swarm.model.networks.networks import join_host_port, partition_host_port
 
 _DEFAULT_HOST, _DEFAULT_PORT = "127.0.0.1", 8377
 

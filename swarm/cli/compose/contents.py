@@ -10,7 +10,7 @@ from swarm.cli.container import contents
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option
-from swarm.model.tasks import task_name
+from swarm.model.services.tasks import task_name
 
 
 @docker_command(

@@ -23,9 +23,9 @@ from swarm.client.operations.volumes import (
     shown_name,
 )
 from swarm.compose.stack import Stack
-from swarm.model.modes import is_per_node
-from swarm.model.project_files import PATH_LABEL
-from swarm.model.stacks import stack_of
+from swarm.model.services.modes import is_per_node
+from swarm.model.stacks.project_files import PATH_LABEL
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.volume_names import VolumeNames
 
 

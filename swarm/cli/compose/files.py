@@ -28,7 +28,7 @@ from swarm.client.operations.stacks import (
 )
 from swarm.compose.project import Note, Project, format_notes
 from swarm.compose.stack import Stack
-from swarm.model.stacks import ONE_OFF_OF_LABEL, short_name
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, short_name
 
 Command = Callable[..., Any]
 

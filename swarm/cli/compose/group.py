@@ -41,11 +41,11 @@ from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import stack_name
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.tree import as_mapping, to_plain
-from swarm.model.containers import Container
 from swarm.model.docker.container import port_bindings
 from swarm.model.gotemplate import to_json
-from swarm.model.ports import format_ports
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.networks.ports import format_ports
+from swarm.model.services.containers import Container
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.version import VERSION
 
 _UNSUPPORTED = (

@@ -33,10 +33,10 @@ from swarm.client.operations.service_states import read_states
 from swarm.client.operations.stack_builds import build_images, build_stack
 from swarm.client.operations.stacks import pulling_services, require_unpulled_images
 from swarm.compose.stack import Build, Stack
-from swarm.model import reference
 from swarm.model.docker.image import size_of
 from swarm.model.gotemplate import to_json
-from swarm.model.tasks import task_name
+from swarm.model.images import reference
+from swarm.model.services.tasks import task_name
 from swarm.model.units import human_size, truncate_id
 
 _COLUMNS = (

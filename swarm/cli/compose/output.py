@@ -14,8 +14,8 @@ from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
 from swarm.client.operations.logs import follow_logs
 from swarm.client.operations.service_states import ServiceState
-from swarm.model.tasks import has_exited, is_terminal
-from swarm.model.times import fixed_nano
+from swarm.model.services.tasks import has_exited, is_terminal
+from swarm.model.time.times import fixed_nano
 
 # How long to wait for the rest of a finished task's log. The wait needs a limit, because the lines
 # never arrive if the task's node has just gone down.

@@ -40,10 +40,10 @@ from swarm.compose.errors import Place
 from swarm.compose.mounts import apply_volume
 from swarm.compose.names import Names
 from swarm.compose.project import Project, RelativePath
-from swarm.model.containers import REMOVE_AFTER_NS
-from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
-from swarm.model.settings import SCHEDULE
-from swarm.model.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL
+from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.services.containers import REMOVE_AFTER_NS
+from swarm.model.services.settings import SCHEDULE
+from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
 # truncated to this length, so that the result fits the limit of 63 characters.

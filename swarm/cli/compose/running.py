@@ -40,10 +40,10 @@ from swarm.client.operations.services import (
     services_of,
 )
 from swarm.compose.stack import Stack
-from swarm.model.containers import Container
-from swarm.model.detach_keys import DetachKeys
-from swarm.model.modes import replicas_in
-from swarm.model.stacks import stack_of
+from swarm.model.containers.detach_keys import DetachKeys
+from swarm.model.services.containers import Container
+from swarm.model.services.modes import replicas_in
+from swarm.model.stacks.stacks import stack_of
 
 _COUNT = re.compile("[0-9]{1,9}")
 

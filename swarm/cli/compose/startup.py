@@ -22,8 +22,8 @@ from swarm.client.operations.service_states import (
     follow_states,
     get_existing,
 )
-from swarm.model.schedules import is_scheduled
-from swarm.model.tasks import has_exited, has_failed, runs_unhealthy, slot_key
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.tasks import has_exited, has_failed, runs_unhealthy, slot_key
 
 
 class Startup:

@@ -27,8 +27,8 @@ from swarm.client.operations.containers import (
 )
 from swarm.client.operations.service_states import ServiceState, in_start_order, read_states
 from swarm.client.operations.volumes import remove_anonymous_volumes
-from swarm.model.containers import Container
-from swarm.model.modes import is_per_node
+from swarm.model.services.containers import Container
+from swarm.model.services.modes import is_per_node
 
 _Item = TypeVar("_Item")
 

@@ -21,7 +21,7 @@ from swarm.cli.output import terminal
 from swarm.client import Client, SwarmError
 from swarm.client.attach_input import STDIN_READ_BYTES, InputQueue
 from swarm.client.operations.container_lookup import find_container
-from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 
 # Agents report an error with this prefix when a task's process exits with a non-zero code.
 _NONZERO_EXIT = "task: non-zero exit"

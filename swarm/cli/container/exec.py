@@ -19,7 +19,7 @@ from swarm.cli.service.flags import ENV
 from swarm.cli.service.values import merge_env
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.container_lookup import get_by_container_name
-from swarm.model.tasks import has_process, is_desired_running, slot_key
+from swarm.model.services.tasks import has_process, is_desired_running, slot_key
 
 _DISCONNECT_HINT = "If the container's node is up, the command was stopped."
 

@@ -28,10 +28,10 @@ from swarm.client.operations.containers import (
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames
 from swarm.client.operations.volumes import remove_anonymous_volumes
-from swarm.model.containers import ALIVE_STATES, Container
-from swarm.model.ports import format_ports
-from swarm.model.reference import display_image
-from swarm.model.tasks import is_terminal
+from swarm.model.images.reference import display_image
+from swarm.model.networks.ports import format_ports
+from swarm.model.services.containers import ALIVE_STATES, Container
+from swarm.model.services.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND, ellipsis, quote, truncate_id
 
 _COMMAND_WIDTH = 20

@@ -19,7 +19,7 @@ from swarm.client.operations.container_lookup import (
     find_container,
     get_by_container_name,
 )
-from swarm.model.tasks import is_terminal
+from swarm.model.services.tasks import is_terminal
 
 
 @docker_command("logs", help="Fetch the logs of a container", unsupported=("--details",))

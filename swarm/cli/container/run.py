@@ -27,9 +27,9 @@ from swarm.client.operations.container_lookup import read_container
 from swarm.client.operations.containers import remove_if_exists
 from swarm.client.operations.names import random_name
 from swarm.client.registry_logins import registry_auth
-from swarm.model.containers import REMOVE_AFTER_NS, has_started, new_container_spec
-from swarm.model.detach_keys import DetachKeys
+from swarm.model.containers.detach_keys import DetachKeys
 from swarm.model.docker.mounts import parse_tmpfs
+from swarm.model.services.containers import REMOVE_AFTER_NS, has_started, new_container_spec
 
 
 @docker_command(

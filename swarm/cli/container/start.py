@@ -13,7 +13,7 @@ from swarm.client import Client
 from swarm.client.operations.container_lookup import find_container
 from swarm.client.operations.containers import start_container, stop_options
 from swarm.model.docker.container import port_bindings
-from swarm.model.tasks import is_terminal
+from swarm.model.services.tasks import is_terminal
 
 
 @docker_command(

@@ -12,7 +12,7 @@ from click.shell_completion import CompletionItem
 from swarm.cli.framework.flags import BoolFlag
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError, contexts
-from swarm.model.stacks import RUN_LABEL, stack_of
+from swarm.model.stacks.stacks import RUN_LABEL, stack_of
 
 if TYPE_CHECKING:
     from swarm import api

@@ -14,8 +14,8 @@ from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
 from swarm.client.registry_logins import RegistryLogins
 from swarm.images.registry_client import RegistryError, check_login
-from swarm.model.login import Login
-from swarm.model.reference import server_of
+from swarm.model.images.login import Login
+from swarm.model.images.reference import server_of
 
 _SWARMD_TIMEOUT_S = 5.0
 

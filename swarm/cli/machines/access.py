@@ -15,7 +15,7 @@ from swarm.client import Client, InvalidTokenError, SwarmError, contexts
 from swarm.client.endpoints import TUNNEL_TARGET, parse_endpoints
 from swarm.client.machines.machine import Machine
 from swarm.client.tokens import cluster_id_of, read_token
-from swarm.model.networks import join_host_port, node_port_of
+from swarm.model.networks.networks import join_host_port, node_port_of
 
 _DIRECT_TIMEOUT_S = 5.0
 

@@ -38,13 +38,13 @@ from swarm.client.machines.machine import SSH_LABEL, Machine, Target
 from swarm.client.machines.survey import Port
 from swarm.client.machines.upgrades import is_up, name_of, release_of, version_of
 from swarm.model.docker.enum_names import NODE_ROLE
-from swarm.model.host_access import missing_access, parse_allowed
-from swarm.model.networks import (
+from swarm.model.networks.networks import (
     DEFAULT_DATA_PATH_PORT,
     fill_settings,
     node_port_of,
     partition_host_port,
 )
+from swarm.model.nodes.host_access import missing_access, parse_allowed
 from swarm.model.units import join_names
 
 _AGAIN = "Fix that, and run this command again. It continues where it has stopped."

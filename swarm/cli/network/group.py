@@ -20,7 +20,7 @@ from swarm.client import NotFoundError
 from swarm.client.operations.networks import prune_networks
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.network import ENCRYPTED_OPTION, check_driver
-from swarm.model.networks import OVERLAP_OPTION
+from swarm.model.networks.networks import OVERLAP_OPTION
 
 network = DockerGroup(
     "network", commands=[connect, disconnect, doctor, inspect, ls], help="Manage networks"

@@ -18,8 +18,8 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.names import natural_key
 from swarm.client.operations.service_states import get_existing
 from swarm.client.operations.transfers import DrainMoves, check_succeeded
-from swarm.model.modes import is_job
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.modes import is_job
+from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.transfers import name_volumes
 from swarm.model.units import NS_PER_SECOND, format_duration
 

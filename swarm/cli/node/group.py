@@ -11,8 +11,8 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
-from swarm.model.conditions import conditions_of, describe_condition, list_kinds
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, REACHABILITY
+from swarm.model.nodes.conditions import conditions_of, describe_condition, list_kinds
 
 _COLUMNS = (
     Column("ID", "ID"),

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.cli.service.values import comma_separated
-from swarm.model import defaults
+from swarm.model.services import defaults
 
 
 def parse_secret(text: str) -> api.SecretReference:

@@ -32,12 +32,12 @@ from swarm.cli.service import merge, values
 from swarm.cli.service.file_flag import parse_config, parse_secret
 from swarm.cli.service.mount_flag import parse_mount, parse_volume_flag
 from swarm.cli.service.port_flag import join_ports, parse_publish
-from swarm.model import defaults
-from swarm.model.devices import parse_device
+from swarm.model.containers.devices import parse_device
 from swarm.model.docker import enum_names
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.restart import parse_restart
-from swarm.model.generic_resources import parse_reservation
+from swarm.model.nodes.generic_resources import parse_reservation
+from swarm.model.services import defaults
 from swarm.model.traefik.short_form import parse_entry
 from swarm.model.units import NS_PER_SECOND, format_duration
 

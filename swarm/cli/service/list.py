@@ -14,11 +14,17 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
-from swarm.model.modes import is_job, mode_name
-from swarm.model.networks import ingress_ports
-from swarm.model.ports import format_ports
-from swarm.model.reference import display_image
-from swarm.model.schedules import has_times, is_run_active, is_scheduled, last_ended_run, state_name
+from swarm.model.images.reference import display_image
+from swarm.model.networks.networks import ingress_ports
+from swarm.model.networks.ports import format_ports
+from swarm.model.services.modes import is_job, mode_name
+from swarm.model.services.schedules import (
+    has_times,
+    is_run_active,
+    is_scheduled,
+    last_ended_run,
+    state_name,
+)
 from swarm.model.units import human_duration, truncate_id
 
 _COLUMNS = (

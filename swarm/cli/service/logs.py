@@ -19,8 +19,8 @@ from swarm.cli.framework.session import Session
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.logs import follow_logs, log_options
 from swarm.client.operations.names import hostnames
-from swarm.model.autoscaling import most_replicas
-from swarm.model.times import fixed_nano
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.time.times import fixed_nano
 from swarm.model.units import truncate_id
 
 container_log_flags = option_group(

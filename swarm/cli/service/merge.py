@@ -13,8 +13,8 @@ from typing import TypeVar
 from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.service.values import to_map
+from swarm.model.containers.file_target import target_path
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
-from swarm.model.file_target import target_path
 
 _Reference = TypeVar("_Reference", api.SecretReference, api.ConfigReference)
 _Texts = Sequence[str]

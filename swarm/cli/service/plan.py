@@ -22,9 +22,9 @@ from swarm.client.operations.plans import (
     kind_of,
     plan_to_json,
 )
-from swarm.model.defaults import with_defaults
 from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.gotemplate import to_json
+from swarm.model.services.defaults import with_defaults
 
 EXIT_NOTHING_TO_DO = 0
 EXIT_CHANGES = 2

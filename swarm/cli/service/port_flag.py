@@ -14,7 +14,12 @@ from swarm.cli.service.values import comma_separated
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.docker.json_values import ApiError
 from swarm.model.messages import copy_with
-from swarm.model.ports import format_port_range, merge_duplicates, parse_port_range, set_address
+from swarm.model.networks.ports import (
+    format_port_range,
+    merge_duplicates,
+    parse_port_range,
+    set_address,
+)
 
 _LONG_SYNTAX = r"\w+=\w+(,\w+=\w+)*"
 

@@ -15,8 +15,8 @@ from swarm.cli.service.wait import show_progress
 from swarm.client import SwarmError
 from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.services import plan_change, scale_service, scale_to
-from swarm.model.autoscaling import warn_of_ignored_count
-from swarm.model.modes import replicas_of
+from swarm.model.services.autoscaling import warn_of_ignored_count
+from swarm.model.services.modes import replicas_of
 
 
 @docker_command(

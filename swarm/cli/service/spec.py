@@ -18,11 +18,11 @@ from swarm.cli.service import merge
 from swarm.cli.service.flags import CREATE, FLAGS, UPDATE, Flag, ListFlag
 from swarm.cli.service.values import effective_capabilities, to_map, updated_capabilities
 from swarm.client.operations.services import scale_to
-from swarm.model import defaults
+from swarm.model.containers.security_options import parse_security_options
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError
-from swarm.model.ports import format_port_range, group_ports
-from swarm.model.security_options import parse_security_options
+from swarm.model.networks.ports import format_port_range, group_ports
+from swarm.model.services import defaults
 from swarm.model.traefik.short_form import choose_port, read_domains, replace_domains
 
 Flags = Mapping[str, Any]

@@ -16,10 +16,10 @@ from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.task_status import desired_state, error_of, host_ports
-from swarm.model.ports import format_ports
-from swarm.model.reference import display_image
-from swarm.model.restart import streak_of
-from swarm.model.tasks import health_remark, is_desired_running, task_name
+from swarm.model.images.reference import display_image
+from swarm.model.networks.ports import format_ports
+from swarm.model.services.restart import streak_of
+from swarm.model.services.tasks import health_remark, is_desired_running, task_name
 from swarm.model.units import ellipsis, truncate_id
 
 task_flags = flags.option_group(

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.cli.framework.flags import INT, Value
-from swarm.model.devices import parse_gpus
-from swarm.model.networks import HOST_GATEWAY, is_ip_address
+from swarm.model.containers.devices import parse_gpus
+from swarm.model.networks.networks import HOST_GATEWAY, is_ip_address
 from swarm.model.units import parse_bytes, parse_duration
 
 _ULIMITS = frozenset(

@@ -17,9 +17,9 @@ from swarm.client.operations.convergence import check_stopped, wait_for_service,
 from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.domains import CERTIFICATE_TIMEOUT_S, wait_for_certificates
 from swarm.client.operations.progress import Convergence
-from swarm.model.modes import is_scaled_to_zero
+from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.services.updates import is_rolling_back
 from swarm.model.traefik.short_form import list_certified
-from swarm.model.updates import is_rolling_back
 
 
 def report_change(

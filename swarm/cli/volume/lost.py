@@ -17,7 +17,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.backups import find_lost_stacks, list_lost
 from swarm.client.operations.transfer_previews import advise_switching_off, list_warnings
 from swarm.client.operations.transfers import check_succeeded
-from swarm.model.settings import BACKUP, NO_BACKUP
+from swarm.model.services.settings import BACKUP, NO_BACKUP
 from swarm.model.units import join_names
 
 

@@ -18,7 +18,7 @@ from swarm.cli.volume.restore import confirm_restore, force_flag
 from swarm.client import Client
 from swarm.client.operations.services import services_of
 from swarm.client.operations.transfer_previews import describe_release, describe_undo
-from swarm.model.stacks import EMPTY_STACK_NAME
+from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 
 _COLUMNS = (
     *BACKUP_COLUMNS,

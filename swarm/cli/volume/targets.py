@@ -24,7 +24,7 @@ from swarm.cli.volume.transfers import format_time, print_transfer_plan
 from swarm.client import Client
 from swarm.client.operations.transfer_previews import advise_on_folders
 from swarm.model.messages import copy_with
-from swarm.model.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
+from swarm.model.services.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
 from swarm.model.transfers import NODE_SCHEME, name_volumes
 from swarm.model.units import format_count, human_size, join_names, truncate_id
 from swarm.model.volumes import is_folder

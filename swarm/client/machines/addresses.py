@@ -10,7 +10,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from swarm.client.errors import SwarmError
 from swarm.client.machines.survey import Interface, Survey
-from swarm.model.networks import agent_port, partition_host_port
+from swarm.model.networks.networks import agent_port, partition_host_port
 from swarm.model.units import join_names
 
 # These lead only to a machine's own containers and virtual machines.

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.client.machines.survey import Port, Survey
-from swarm.model.networks import agent_port, node_port_of, wireguard_port
+from swarm.model.networks.networks import agent_port, node_port_of, wireguard_port
 from swarm.model.units import NS_PER_SECOND, bytes_size, human_duration
 from swarm.security.certificates import BACKDATE
 

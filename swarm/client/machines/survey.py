@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip
 from typing import NamedTuple
 
 from swarm.client.errors import SwarmError
-from swarm.model.networks import JOIN_PORT, partition_host_port
+from swarm.model.networks.networks import JOIN_PORT, partition_host_port
 
 
 class Port(NamedTuple):

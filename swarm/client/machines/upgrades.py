@@ -6,8 +6,14 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
-from swarm.model.features import OLDER_RELEASE_ADVICE
-from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key, task_name
+from swarm.model.cluster.features import OLDER_RELEASE_ADVICE
+from swarm.model.services.tasks import (
+    has_failed,
+    is_desired_running,
+    is_terminal,
+    slot_key,
+    task_name,
+)
 from swarm.model.transfers import describe_conflict, is_backup, is_running
 from swarm.model.units import blank_unprintable
 

@@ -9,7 +9,7 @@ from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.transfers import describe_failure, wait_for_parts
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_per_node
+from swarm.model.services.modes import is_per_node
 from swarm.model.transfers import describe_transfer
 from swarm.model.volumes import is_folder
 

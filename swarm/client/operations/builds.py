@@ -26,7 +26,7 @@ from swarm.images.dockerfile import DockerfileError, Instruction
 from swarm.images.dockerignore import BadPattern, Ignore
 from swarm.images.downgrade import downgrade
 from swarm.images.platforms import automatic_arguments, uses_automatic_arguments
-from swarm.model.reference import IMAGE_CONTEXT, InvalidReference, parse, server_of
+from swarm.model.images.reference import IMAGE_CONTEXT, InvalidReference, parse, server_of
 
 # Matches the line that starts a step.
 _STEP = re.compile(r"^#\d+ \[[^]\n]*\d+/\d+\] (.*)", re.MULTILINE)

@@ -1,4 +1,4 @@
-"""List and find the cluster's containers, as defined in `swarm.model.containers`."""
+"""List and find the cluster's containers, as defined in `swarm.model.services.containers`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from contextlib import suppress
 from swarm import api
 from swarm.client.client import Client
 from swarm.client.errors import AmbiguousError, NotFoundError
-from swarm.model.containers import Container, is_container, object_id_of
-from swarm.model.stacks import CONTAINER_NAME_LABEL
+from swarm.model.services.containers import Container, is_container, object_id_of
+from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL
 from swarm.model.units import SHORT_ID_LENGTH
 
 

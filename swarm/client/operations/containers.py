@@ -19,11 +19,11 @@ from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, match
 from swarm.client.operations.pruning import find_deployer, may_prune
 from swarm.client.operations.runs import watch_container
 from swarm.client.operations.service_states import await_change, watch_changes
-from swarm.model.containers import Container
+from swarm.model.containers.signals import signal_number
 from swarm.model.limits import GRACE_NS_MAX
-from swarm.model.modes import is_per_node
-from swarm.model.signals import signal_number
-from swarm.model.tasks import has_process, is_terminal
+from swarm.model.services.containers import Container
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.tasks import has_process, is_terminal
 from swarm.model.units import NS_PER_SECOND
 
 

@@ -24,11 +24,11 @@ from swarm.client.operations.service_states import (
     read_states,
     watch_changes,
 )
-from swarm.model import defaults
 from swarm.model.limits import HANG_TIMEOUT_S
-from swarm.model.schedules import is_scheduled
-from swarm.model.tasks import is_terminal, task_name
-from swarm.model.updates import is_rolling_back
+from swarm.model.services import defaults
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.tasks import is_terminal, task_name
+from swarm.model.services.updates import is_rolling_back
 
 # A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
 QUICK_VERIFY_S = 2.0

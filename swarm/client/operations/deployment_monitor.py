@@ -1,6 +1,6 @@
 """Decide from successive readings of services whether a change to them has succeeded or failed.
 
-`swarm.model.health` says whether a service works. This module adds what belongs to one command: the
+`swarm.model.services.health` says whether a service works. This module adds what belongs to one command: the
 failures that it ignores, and when it gives up. It makes no calls and reads no clock.
 """
 
@@ -15,11 +15,10 @@ from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations.progress import Convergence, progress_of, timeout_message
 from swarm.client.operations.service_states import ServiceState, ended_task_ids
-from swarm.model import defaults
-from swarm.model.containers import is_container
-from swarm.model.health import Phase, ReplicaState
-from swarm.model.stacks import stack_of
-from swarm.model.tasks import (
+from swarm.model.services import defaults
+from swarm.model.services.containers import is_container
+from swarm.model.services.health import Phase, ReplicaState
+from swarm.model.services.tasks import (
     SlotKey,
     container_name_of,
     is_desired_running,
@@ -27,8 +26,7 @@ from swarm.model.tasks import (
     slot_key,
     why_ended,
 )
-from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import (
+from swarm.model.services.updates import (
     awaited_to_complete,
     describe_canary,
     has_canary,
@@ -37,6 +35,8 @@ from swarm.model.updates import (
     is_paused,
     last_of_update,
 )
+from swarm.model.stacks.stacks import stack_of
+from swarm.model.units import NS_PER_SECOND
 
 # The wait ends after this many failures in a row of a replica that would be restarted forever.
 JOB_FAILURES_MAX = 3

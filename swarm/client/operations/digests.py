@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.client import Client
-from swarm.model.reference import InvalidReference, is_demo, parse, short_name
+from swarm.model.images.reference import InvalidReference, is_demo, parse, short_name
 from swarm.model.units import name_all
 
 

@@ -18,16 +18,16 @@ from typing import Any, NamedTuple
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import get_container
-from swarm.model.containers import STATES, Container
 from swarm.model.docker import events, network
 from swarm.model.docker.enum_names import NODE_ROLE, PROTOCOL, TASK_STATE
 from swarm.model.docker.task_status import desired_state
-from swarm.model.modes import mode_name
-from swarm.model.networks import PREDEFINED
-from swarm.model.reference import display_image
-from swarm.model.stacks import STACK_LABEL
-from swarm.model.tasks import container_name_of
-from swarm.model.times import parse_time
+from swarm.model.images.reference import display_image
+from swarm.model.networks.networks import PREDEFINED
+from swarm.model.services.containers import STATES, Container
+from swarm.model.services.modes import mode_name
+from swarm.model.services.tasks import container_name_of
+from swarm.model.stacks.stacks import STACK_LABEL
+from swarm.model.time.times import parse_time
 
 # Maps each key to its values, as in {"label": ["team=shop"]}.
 Filters = Mapping[str, Sequence[str]]

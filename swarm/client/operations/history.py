@@ -9,8 +9,8 @@ from dataclasses import replace
 from swarm import api
 from swarm.client.operations.plans import Difference, comparable_json, diff_specs
 from swarm.model.messages import copy_with
-from swarm.model.project_files import SENT_LABEL_PREFIX
-from swarm.model.stacks import is_internal_label, short_name
+from swarm.model.stacks.project_files import SENT_LABEL_PREFIX
+from swarm.model.stacks.stacks import is_internal_label, short_name
 
 _IMAGE_PATH = "ContainerSpec.Image"
 _DIGEST = re.compile(r"@sha256:([0-9a-f]{12})[0-9a-f]*")

@@ -22,12 +22,12 @@ from swarm.client.operations.volumes import remove_once_free
 from swarm.compose.data_roots import Import
 from swarm.compose.file_mounts import mount_volume
 from swarm.compose.stack import Stack
-from swarm.model.networks import NONE
-from swarm.model.project_files import IMPORTING_LABEL
-from swarm.model.reference import DEMO_NAME
-from swarm.model.settings import BACKUP, NO_BACKUP
-from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL, STACK_LABEL
-from swarm.model.tasks import is_terminal
+from swarm.model.images.reference import DEMO_NAME
+from swarm.model.networks.networks import NONE
+from swarm.model.services.settings import BACKUP, NO_BACKUP
+from swarm.model.services.tasks import is_terminal
+from swarm.model.stacks.project_files import IMPORTING_LABEL
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, RUN_LABEL, STACK_LABEL
 
 _FOLDER, _MARKER = "/import", "complete"
 _SCRIPT = f"trap 'exit 1' TERM; until [ -e /{_MARKER} ]; do sleep 0.2; done; sync"

@@ -13,8 +13,8 @@ from swarm.client.operations.convergence import quote_log
 from swarm.client.operations.deployment_monitor import JOB_FAILURES_MAX, DeploymentError
 from swarm.client.operations.progress import ServiceProgress, progress_of
 from swarm.client.operations.service_states import ServiceState, follow_states, read_states
-from swarm.model.schedules import describe_run, has_times, is_scheduled
-from swarm.model.tasks import has_failed
+from swarm.model.services.schedules import describe_run, has_times, is_scheduled
+from swarm.model.services.tasks import has_failed
 
 
 def wait_for_run(

@@ -10,8 +10,8 @@ from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.filters import parse_moment
 from swarm.client.operations.runs import limit_time
-from swarm.model.log_positions import LogPositions
-from swarm.model.project_files import map_sent_targets
+from swarm.model.containers.log_positions import LogPositions
+from swarm.model.stacks.project_files import map_sent_targets
 
 _LINES_MAX = 2**31 - 1
 _TAIL_LINE_BYTES_MAX = 1000

@@ -15,7 +15,7 @@ from swarm.model.docker.node import node_spec_to_json
 from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.docker.template_types import DURATION_KEYS
 from swarm.model.messages import copy_with
-from swarm.model.project_files import list_sent_files, sent_file_version
+from swarm.model.stacks.project_files import list_sent_files, sent_file_version
 from swarm.model.units import bytes_size, format_cpus, format_duration
 
 NOUN_BY_TABLE = {

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.docker.enum_names import TASK_STATE
-from swarm.model.health import (
+from swarm.model.services.health import (
     Criteria,
     Phase,
     Replica,
@@ -17,11 +17,11 @@ from swarm.model.health import (
     is_stopping,
     judge_service,
 )
-from swarm.model.modes import is_per_node
-from swarm.model.schedules import describe_schedule, is_scheduled
-from swarm.model.tasks import is_terminal, slot_key, why_ended
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.schedules import describe_schedule, is_scheduled
+from swarm.model.services.tasks import is_terminal, slot_key, why_ended
+from swarm.model.services.updates import is_rolling_back
 from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
-from swarm.model.updates import is_rolling_back
 
 _STILL_STOPPING = "waiting for the previous task to stop"
 

@@ -18,7 +18,7 @@ from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
 from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.sent_files import merge_listings
 from swarm.compose.stack import Stack
-from swarm.model.reference import is_loopback
+from swarm.model.images.reference import is_loopback
 from swarm.model.units import format_count, human_size, join_names
 from swarm.model.volumes import is_folder, is_inside
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.client import Client
-from swarm.model.stacks import owns_stack, stack_of_annotations
+from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 
 
 def find_deployer(client: Client) -> api.User | None:

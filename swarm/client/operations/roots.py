@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.client import Client, SwarmError
+from swarm.model.cluster.roots import is_rotating, nodes_to_wait_for, trusted_root_ids
 from swarm.model.messages import copy_with
-from swarm.model.roots import is_rotating, nodes_to_wait_for, trusted_root_ids
 
 _POLL_S = 0.25
 # A demoted manager leaves the Raft group within seconds, unless the quorum depends on it.

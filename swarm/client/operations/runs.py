@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.client.client import Client
 from swarm.client.errors import SwarmError
-from swarm.model.containers import Container
-from swarm.model.tasks import is_terminal
+from swarm.model.services.containers import Container
+from swarm.model.services.tasks import is_terminal
 
 # Wait this long for a node to report that a container has ended or is gone.
 REPORT_TIMEOUT_S = 10.0

@@ -15,11 +15,11 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.model.health import Criteria
-from swarm.model.modes import is_scaled_to_zero
-from swarm.model.restart import has_run
-from swarm.model.stacks import short_name, stack_of
-from swarm.model.tasks import group_by_slot, has_process, is_terminal
+from swarm.model.services.health import Criteria
+from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.services.restart import has_run
+from swarm.model.services.tasks import group_by_slot, has_process, is_terminal
+from swarm.model.stacks.stacks import short_name, stack_of
 
 _POLL_S = 2.0
 _DEBOUNCE_S = 0.05

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.connection import retry_on_conflict
-from swarm.model.autoscaling import policy_of, warn_of_ignored_count
-from swarm.model.modes import is_per_node, is_scaled_to_zero, with_replicas
-from swarm.model.stacks import EMPTY_STACK_NAME, stack_of
+from swarm.model.services.autoscaling import policy_of, warn_of_ignored_count
+from swarm.model.services.modes import is_per_node, is_scaled_to_zero, with_replicas
+from swarm.model.stacks.stacks import EMPTY_STACK_NAME, stack_of
 
 _NOT_SCALABLE = "scale can only be used with replicated or replicated-job mode"
 

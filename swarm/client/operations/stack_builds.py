@@ -22,8 +22,8 @@ from swarm.client.operations.builds import (
 )
 from swarm.client.operations.images import find_image
 from swarm.compose.stack import Build, Stack
+from swarm.model.images.reference import InvalidReference, parse, scope_build_digest
 from swarm.model.messages import copy_with
-from swarm.model.reference import InvalidReference, parse, scope_build_digest
 
 # A plan uses this id for an image that isn't built yet.
 UNBUILT_ID = f"sha256:{'0' * 64}"

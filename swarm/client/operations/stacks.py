@@ -28,11 +28,11 @@ from swarm.compose.project import Project, format_notes
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.stack import Stack, stack_of
 from swarm.compose.workflow import Workflow
+from swarm.model.images.reference import is_demo
 from swarm.model.messages import copy_with
-from swarm.model.reference import is_demo
-from swarm.model.stacks import IMAGE_LABEL, STACK_NAME
+from swarm.model.services.updates import is_rolling_back
+from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_NAME
 from swarm.model.traefik.short_form import list_certified
-from swarm.model.updates import is_rolling_back
 
 # The loader is imported on first use, because its libraries for YAML and schemas load slowly.
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from swarm import api
 from swarm.client import Client, NotFoundError
-from swarm.model.settings import BACKUP_FOLDERS
+from swarm.model.services.settings import BACKUP_FOLDERS
 from swarm.model.transfers import name_volumes
 from swarm.model.units import join_names
 

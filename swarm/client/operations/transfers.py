@@ -12,7 +12,7 @@ from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import QUICK_VERIFY_S, wait_for_services
 from swarm.client.operations.service_states import get_existing
-from swarm.model.modes import is_job
+from swarm.model.services.modes import is_job
 from swarm.model.transfers import describe_transfer
 from swarm.model.volumes import is_anonymous_name
 

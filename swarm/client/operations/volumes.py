@@ -13,9 +13,9 @@ from swarm.client import Client, InUseError, NotFoundError, SwarmError
 from swarm.client.operations.convergence import wait_for_removal
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.names import natural_key
-from swarm.model.containers import is_container
-from swarm.model.rejections import VOLUME_IN_USE
-from swarm.model.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
+from swarm.model.calls.rejections import VOLUME_IN_USE
+from swarm.model.services.containers import is_container
+from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
 from swarm.model.volumes import PREFIX_MIN, is_anonymous_name
 
 # The maximum number of unreachable nodes to list in a warning.

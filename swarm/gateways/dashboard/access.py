@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from urllib.parse import urlsplit
 
-from swarm.model.acting import Visitor, is_valid_name
+from swarm.model.calls.acting import Visitor, is_valid_name
 
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 

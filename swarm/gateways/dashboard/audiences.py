@@ -14,7 +14,7 @@ from swarm.gateways.dashboard.feed import Feed
 from swarm.gateways.dashboard.tab import CallLimit
 from swarm.gateways.dashboard.threads import call_in_thread
 from swarm.host.background import Background, cancel_and_wait
-from swarm.model.acting import Visitor
+from swarm.model.calls.acting import Visitor
 
 # A feed outlives its last tab by about this long, so that a reload needn't list the cluster again.
 _IDLE_S = 60.0

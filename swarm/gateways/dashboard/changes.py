@@ -22,10 +22,10 @@ from swarm.client.operations.stacks import (
 from swarm.compose.project import format_notes
 from swarm.compose.stack import Stack
 from swarm.gateways.dashboard import definitions
-from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
+from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.transfers import name_volumes
 from swarm.model.units import human_duration, truncate_id
 

@@ -19,9 +19,9 @@ from swarm.compose.errors import ComposeError
 from swarm.compose.export import export_stack
 from swarm.compose.loader import Loader
 from swarm.compose.stack import Stack
-from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.messages import copy_with
-from swarm.model.stacks import ONE_OFF_OF_LABEL, short_name
+from swarm.model.services.autoscaling import warn_of_ignored_count
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, short_name
 
 # A pasted Compose file is in no folder. Its relative paths are resolved against this made-up one.
 _FOLDER = "/pasted"

@@ -23,7 +23,7 @@ from swarm.gateways.dashboard.rows import (
     problem_row,
 )
 from swarm.gateways.dashboard.threads import SharedAnswers, call_in_thread, iterate_in_thread
-from swarm.model.acting import Visitor
+from swarm.model.calls.acting import Visitor
 from swarm.model.units import NS_PER_MS
 
 # Changes are sent this often. A row that changes several times in between is sent only once.

@@ -12,9 +12,7 @@ from typing import Any
 from swarm import api
 from swarm.client.operations.history import describe_result, find_differences
 from swarm.client.operations.plans import VERB_BY_ACTION
-from swarm.model.autoscaling import describe_autoscaling
-from swarm.model.conditions import conditions_of, describe_condition, is_blocked, list_kinds
-from swarm.model.containers import is_container
+from swarm.model.cluster.users import describe_rights, role_name
 from swarm.model.docker.enum_names import (
     AVAILABILITY,
     NODE_ROLE,
@@ -26,21 +24,28 @@ from swarm.model.docker.enum_names import (
 )
 from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json
-from swarm.model.modes import mode_name, replicas_in
-from swarm.model.ports import group_ports
-from swarm.model.reference import display_image
-from swarm.model.schedules import (
+from swarm.model.images.reference import display_image
+from swarm.model.networks.ports import group_ports
+from swarm.model.nodes.conditions import conditions_of, describe_condition, is_blocked, list_kinds
+from swarm.model.services.autoscaling import describe_autoscaling
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import mode_name, replicas_in
+from swarm.model.services.schedules import (
     describe_schedule,
     describe_schedule_problem,
     is_idle,
     is_scheduled,
     state_name,
 )
-from swarm.model.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
+from swarm.model.services.updates import (
+    awaited_to_complete,
+    describe_canary,
+    has_canary,
+    writes_data,
+)
+from swarm.model.stacks.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
 from swarm.model.traefik.addresses import describe_certificate, find_urls, is_of_certificates
 from swarm.model.units import NS_PER_MS, ellipsis
-from swarm.model.updates import awaited_to_complete, describe_canary, has_canary, writes_data
-from swarm.model.users import describe_rights, role_name
 from swarm.model.volumes import is_named_volume, short_volume_name
 
 WATCHED_TABLES = (

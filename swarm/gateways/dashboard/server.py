@@ -36,7 +36,7 @@ from swarm.gateways.dashboard.audiences import Audience, Audiences
 from swarm.gateways.dashboard.tab import Tab
 from swarm.gateways.dashboard.threads import call_in_thread
 from swarm.host.sockets.http_server import LoginThrottle, serve_http, trust_client
-from swarm.model.acting import Visitor
+from swarm.model.calls.acting import Visitor
 from swarm.model.limits import HTTP_FROM_STRANGERS, HTTPS_FROM_STRANGERS
 from swarm.security.errors import SecurityError
 from swarm.security.user_tokens import token_id_of

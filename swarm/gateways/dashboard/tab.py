@@ -30,7 +30,7 @@ from swarm.gateways.dashboard.feed import Feed
 from swarm.gateways.dashboard.methods import METHODS, Call
 from swarm.gateways.dashboard.threads import iterate_in_thread
 from swarm.host.background import cancel_and_wait
-from swarm.model.acting import Visitor
+from swarm.model.calls.acting import Visitor
 from swarm.model.docker.json_values import ApiError, Json
 
 log = logging.getLogger(__name__)

@@ -23,9 +23,9 @@ from swarm.images.archives import UnusableArchive, copy_as_root, open_archive, r
 from swarm.images.bases import base_images
 from swarm.images.platforms import automatic_arguments
 from swarm.model.docker.json_values import ApiError, Json, get_object
+from swarm.model.images.login import Login
+from swarm.model.images.reference import parse, server_of
 from swarm.model.limits import BUILD_CONTEXT_BYTES_MAX, DOCKERFILE_BYTES_MAX
-from swarm.model.login import Login
-from swarm.model.reference import parse, server_of
 
 _UNUSED_OPTIONS = (
     "cpuperiod",

@@ -14,7 +14,7 @@ from swarm.gateways.engine_api.images import image_summary
 from swarm.gateways.engine_api.protocol import Request, Route
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.volume import volume_to_json
-from swarm.model.reference import display_image
+from swarm.model.images.reference import display_image
 
 # Docker's API uses -1 for a size that wasn't measured.
 _UNKNOWN = -1

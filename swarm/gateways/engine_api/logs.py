@@ -12,10 +12,10 @@ from swarm.client.operations.filters import matcher, parse_moment
 from swarm.client.operations.logs import follow_logs, log_options
 from swarm.gateways.engine_api import protocol
 from swarm.gateways.engine_api.containers.lookup import container_of
-from swarm.model.containers import is_container
 from swarm.model.docker.events import DOCKER_KINDS, event_to_json
 from swarm.model.docker.json_values import ApiError
-from swarm.model.times import fixed_nano
+from swarm.model.services.containers import is_container
+from swarm.model.time.times import fixed_nano
 
 
 def _service_logs(request: protocol.Request) -> protocol.Stream:

@@ -16,8 +16,8 @@ from swarm.gateways.engine_api.protocol import (
 )
 from swarm.images.registry_client import DeniedError, RegistryError, check_login
 from swarm.model.docker.json_values import ApiError, Json
-from swarm.model.login import Login
-from swarm.model.reference import parse, server_of
+from swarm.model.images.login import Login
+from swarm.model.images.reference import parse, server_of
 
 LOGIN_HEADER = "X-Registry-Auth"
 _STATUS_BY_FAILURE = {api.RESOLVE_FAILURE_DENIED: 403, api.RESOLVE_FAILURE_MISSING: 404}

@@ -11,15 +11,15 @@ from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import random_name
 from swarm.gateways.engine_api.protocol import Request, Response, Route
 from swarm.gateways.engine_api.registries import LOGIN_HEADER
-from swarm.model.autoscaling import warn_of_ignored_count
-from swarm.model.containers import is_container
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
 from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
-from swarm.model.modes import drop_inapplicable_settings
-from swarm.model.reference import short_name
-from swarm.model.stacks import DEFAULT_NETWORK, stack_of
+from swarm.model.images.reference import short_name
+from swarm.model.services.autoscaling import warn_of_ignored_count
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import drop_inapplicable_settings
+from swarm.model.stacks.stacks import DEFAULT_NETWORK, stack_of
 
 
 def _list_services(request: Request) -> list[Json]:

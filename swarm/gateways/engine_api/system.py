@@ -10,11 +10,11 @@ from typing import Any
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.system import system_info
 from swarm.gateways.engine_api.protocol import Request, Route
-from swarm.model.architectures import go_architecture
-from swarm.model.defaults import LOG_DRIVER
 from swarm.model.docker.cluster import info_to_json
 from swarm.model.docker.json_values import Json, rfc3339_nano
 from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION, PLATFORM_NAME, engine_version
+from swarm.model.images.architectures import go_architecture
+from swarm.model.services.defaults import LOG_DRIVER
 
 _PING_TIMEOUT_S = 1.0  # /_ping must respond even if swarmd is unresponsive
 

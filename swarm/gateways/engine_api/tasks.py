@@ -9,10 +9,10 @@ from swarm import api
 from swarm.client import NotFoundError
 from swarm.client.operations.filters import matcher
 from swarm.gateways.engine_api.protocol import Request, Route
-from swarm.model.containers import container_id_of_task, is_container
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
-from swarm.model.schedules import is_of_current_run
+from swarm.model.services.containers import container_id_of_task, is_container
+from swarm.model.services.schedules import is_of_current_run
 
 
 def _list_tasks(request: Request) -> list[Json]:

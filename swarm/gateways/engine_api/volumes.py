@@ -13,11 +13,11 @@ from swarm.client.operations.volumes import (
     remove_volumes,
 )
 from swarm.gateways.engine_api.protocol import ConflictError, Request, Response, Route
-from swarm.model.containers import ALIVE_STATES
+from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.docker.json_values import Json, get_map, get_text, reject_keys
 from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
-from swarm.model.rejections import volume_in_use_message
+from swarm.model.services.containers import ALIVE_STATES
 
 
 def _list_volumes(request: Request) -> Json:

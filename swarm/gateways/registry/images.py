@@ -25,9 +25,9 @@ from swarm.client.channel import CallError
 from swarm.gateways.registry.blobs import Blobs
 from swarm.gateways.registry.errors import RequestError
 from swarm.images.layout import COPY_BYTES, MALFORMED, MANIFEST_BYTES_MAX, NAME
+from swarm.model.images.manifests import CONFIG_TYPES, INDEX_TYPES, MANIFEST_TYPES, media_type_of
+from swarm.model.images.reference import Reference
 from swarm.model.limits import IMAGE_BLOBS_MAX
-from swarm.model.manifests import CONFIG_TYPES, INDEX_TYPES, MANIFEST_TYPES, media_type_of
-from swarm.model.reference import Reference
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from aiohttp import web
 from swarm.client import Client, InvalidTokenError
 from swarm.gateways.registry.errors import RequestError
 from swarm.host.sockets.http_server import LoginThrottle
-from swarm.model.acting import Visitor
+from swarm.model.calls.acting import Visitor
 from swarm.security.errors import SecurityError
 from swarm.security.user_tokens import token_id_of
 

@@ -22,7 +22,7 @@ from swarm.gateways.registry.logins import Logins, User, password_of
 from swarm.host.disk import FatalDiskError
 from swarm.host.sockets.http_server import trust_client
 from swarm.images.layout import COPY_BYTES, MANIFEST_BYTES_MAX
-from swarm.model.reference import InvalidReference, Reference, parse
+from swarm.model.images.reference import InvalidReference, Reference, parse
 
 T = TypeVar("T")
 

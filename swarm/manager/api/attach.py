@@ -14,7 +14,7 @@ from swarm.manager.attach import AttachBroker
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.requests import rights
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.tasks import is_desired_running, is_terminal
 
 # How long to wait for any remaining output after a task has ended.
 _OUTPUT_GRACE_S = 2.0

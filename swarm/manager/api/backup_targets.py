@@ -24,7 +24,7 @@ from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.coverage import judge_coverage, judge_state_coverage
 from swarm.manager.image_nodes import ImageNodes
 from swarm.model.limits import REPOSITORY_WORK_S_MAX
-from swarm.model.stacks import owns_stack
+from swarm.model.stacks.stacks import owns_stack
 from swarm.model.transfers import PROBE_REPOSITORY
 
 # Each restic needs a core and 64 MB to stretch the password.

@@ -9,7 +9,7 @@ from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core.requests import rights
 from swarm.manager.core.store import View
-from swarm.model.acting import ACTS_AS, ACTS_FOR, Visitor, describe_author, is_valid_name
+from swarm.model.calls.acting import ACTS_AS, ACTS_FOR, Visitor, describe_author, is_valid_name
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied
 from swarm.security.roles import Peer

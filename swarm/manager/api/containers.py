@@ -18,8 +18,8 @@ from swarm.manager.api.requests import on_leader
 from swarm.manager.core.controlapi import containers, images, objects
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.image_nodes import Upload
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import FROM_NODE
-from swarm.model.message_limits import clamp_message
 
 if TYPE_CHECKING:
     from swarm.api.v1.container_pb2_grpc import ContainerNodeAsyncStub

@@ -21,6 +21,8 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
+from swarm.model.calls.rate_limit import RateLimit, TokenBucket
+from swarm.model.images.reference import image_key
 from swarm.model.limits import (
     AGENT_MESSAGE_UNIT_BYTES,
     AGENT_MESSAGES,
@@ -29,8 +31,6 @@ from swarm.model.limits import (
     OPEN_SESSIONS_PER_NODE_MAX,
     SESSIONS_PER_NODE,
 )
-from swarm.model.rate_limit import RateLimit, TokenBucket
-from swarm.model.reference import image_key
 
 
 class DispatcherApi(DispatcherServicer):

@@ -20,7 +20,7 @@ from swarm.manager.api.calls import CallStream
 from swarm.manager.core.requests import requests
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
-from swarm.model.rejections import NO_LONGER_A_MANAGER
+from swarm.model.calls.rejections import NO_LONGER_A_MANAGER
 
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub

@@ -7,8 +7,8 @@ import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
 from swarm.manager.core.errors import InvalidRequest
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, FROM_USER, REQUEST_BYTES_MAX
-from swarm.model.message_limits import clamp_message
 
 # Oversized requests are rejected if they come from a user, and truncated if they come from a node.
 _REFUSED = ("/swarm.api.v1.Control/", "/swarm.api.v1.Daemon/")

@@ -27,12 +27,12 @@ from swarm.manager.core.store import View, precondition
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.probes import send_probes
+from swarm.model.calls.rate_limit import TokenBucket
+from swarm.model.calls.rejections import NODE_REMOVED
+from swarm.model.cluster.roots import cross_certificates, trusted_roots
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
-from swarm.model.networks import partition_host_port
-from swarm.model.rate_limit import TokenBucket
-from swarm.model.rejections import NODE_REMOVED
-from swarm.model.roots import cross_certificates, trusted_roots
+from swarm.model.networks.networks import partition_host_port
 from swarm.security.certificates import KeyPair, Role, issue_node_certificate, key_id_of_request
 from swarm.security.errors import AccessDenied
 from swarm.security.tokens import tokens_equal

@@ -9,7 +9,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi import networks, resolve
 from swarm.manager.core.controlapi.network_diagnosis import list_conflicts, list_faults
-from swarm.model.networks import predefined_networks
+from swarm.model.networks.networks import predefined_networks
 
 
 @dataclass

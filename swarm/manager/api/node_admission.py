@@ -10,8 +10,8 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.raft import check_sender
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
-from swarm.model.rejections import NO_LONGER_A_MANAGER, NODE_REMOVED
-from swarm.model.roots import split_pem
+from swarm.model.calls.rejections import NO_LONGER_A_MANAGER, NODE_REMOVED
+from swarm.model.cluster.roots import split_pem
 from swarm.security.certificates import Role, verify_chain
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle

@@ -10,8 +10,8 @@ from swarm.manager.core.controlapi import stolen
 from swarm.manager.core.controlapi.roots import begin_rotation, is_leaving
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.store import View
-from swarm.model import roots
-from swarm.model.roots import NewRoot
+from swarm.model.cluster import roots
+from swarm.model.cluster.roots import NewRoot
 from swarm.security.certificates import KeyPair, create_root, cross_sign
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.tokens import generate_token

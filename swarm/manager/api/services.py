@@ -15,11 +15,11 @@ from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
 from swarm.manager.core.store import redacted
 from swarm.manager.core.store.kinds import by_port_fault
-from swarm.model.autoscaling import warn_of_ignored_count
-from swarm.model.defaults import REPLICAS
+from swarm.model.images.login import restrict_to_registry
 from swarm.model.limits import UNSHORTENED_SPEC_BYTES_MAX
-from swarm.model.login import restrict_to_registry
-from swarm.model.modes import is_per_node, replicas_in
+from swarm.model.services.autoscaling import warn_of_ignored_count
+from swarm.model.services.defaults import REPLICAS
+from swarm.model.services.modes import is_per_node, replicas_in
 
 # Services are listed in smaller batches than other objects, because each one contains both its
 # current and its previous spec.

@@ -11,10 +11,10 @@ from swarm.manager.core.controlapi.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.release_result import specs_of
 from swarm.manager.core.controlapi.service import find_warnings_of_all
 from swarm.manager.core.requests.requests import RequestIds
-from swarm.model.autoscaling import warn_of_ignored_count
-from swarm.model.defaults import REPLICAS
-from swarm.model.login import restrict_to_registry
-from swarm.model.modes import replicas_in
+from swarm.model.images.login import restrict_to_registry
+from swarm.model.services.autoscaling import warn_of_ignored_count
+from swarm.model.services.defaults import REPLICAS
+from swarm.model.services.modes import replicas_in
 
 
 class StackMethods(ControlRequests):

@@ -13,6 +13,7 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.agents import Usages
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
+from swarm.manager.api.short_specs import shorten_spec
 from swarm.manager.api.views import task_view
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.errors import InvalidRequest
@@ -24,9 +25,8 @@ from swarm.model.limits import (
     LISTED_TASK_BYTES_MIN,
 )
 from swarm.model.messages import copy_with
-from swarm.model.restart import has_run
-from swarm.model.short_specs import shorten_spec
-from swarm.model.tasks import has_process, is_terminal
+from swarm.model.services.restart import has_run
+from swarm.model.services.tasks import has_process, is_terminal
 
 _T = TypeVar("_T")
 

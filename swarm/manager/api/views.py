@@ -1,6 +1,7 @@
 """API views of stored objects, with computed fields added and secret fields removed."""
 
 from swarm import api
+from swarm.manager.api.short_specs import is_small, shorten_spec
 from swarm.manager.core.orchestrator.depends_on import describe_wait, is_migration, waited_for
 from swarm.manager.core.orchestrator.health_criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.state_machine import ManagerCore
@@ -10,10 +11,9 @@ from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
 from swarm.model.limits import LISTED_LABELS_BYTES_MAX
-from swarm.model.modes import desired_tasks, is_job
-from swarm.model.schedules import is_idle, is_scheduled
-from swarm.model.short_specs import is_small, shorten_spec
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.modes import desired_tasks, is_job
+from swarm.model.services.schedules import is_idle, is_scheduled
+from swarm.model.services.tasks import is_desired_running
 
 
 def node_view(node: api.Node, manager: Manager) -> api.NodeView:

@@ -22,11 +22,11 @@ from swarm.manager.core.leader.leadership import Leadership
 from swarm.manager.core.leader.reconciler import Budget
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Ids, Store, StoreChange
-from swarm.model.features import is_too_old
+from swarm.model.calls.message_limits import clamp_message
+from swarm.model.calls.rejections import NODE_TOO_OLD
+from swarm.model.cluster.features import is_too_old
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import FROM_NODE, NOTICE_PERIOD_S
-from swarm.model.message_limits import clamp_message
-from swarm.model.rejections import NODE_TOO_OLD
-from swarm.model.scale import Scale
 
 TICK_S = 0.1
 # Status reports are batched for up to this many seconds before they are forwarded.

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarm import api
-from swarm.model.certificate import subject_and_public_key
+from swarm.model.cluster.roots import is_rotating, root_by_id
 from swarm.model.docker import json_values as values
+from swarm.model.docker.certificate import subject_and_public_key
 from swarm.model.docker.codec import from_json, to_json
 from swarm.model.docker.enum_names import AVAILABILITY, LOCAL_NODE_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, to_base64
-from swarm.model.networks import fill_settings, join_address_of
-from swarm.model.roots import is_rotating, root_by_id
+from swarm.model.networks.networks import fill_settings, join_address_of
 
 # Docker's clients send this listen address if the user gave none. We treat it as unset, so that
 # swarmd's own setting applies.

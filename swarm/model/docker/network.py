@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.model.containers import Container
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import (
     ApiError,
@@ -20,8 +19,9 @@ from swarm.model.docker.json_values import (
     reject_keys,
     rfc3339_nano,
 )
-from swarm.model.networks import HOST, INGRESS_NAME, NONE, PREDEFINED, ip_of
-from swarm.model.tasks import container_name_of, is_terminal
+from swarm.model.networks.networks import HOST, INGRESS_NAME, NONE, PREDEFINED, ip_of
+from swarm.model.services.containers import Container
+from swarm.model.services.tasks import container_name_of, is_terminal
 
 OVERLAY, BRIDGE = "overlay", "bridge"
 # As in Docker, the presence of this driver option enables encryption, regardless of its value.

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.docker.codec import to_json
 from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND
 from swarm.model.docker.json_values import Json, meta_to_json, without_empty
+from swarm.model.nodes.conditions import conditions_of, describe_condition
 
 
 def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:

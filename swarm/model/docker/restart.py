@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from swarm import api
-from swarm.model import defaults
+from swarm.model.services import defaults
 
 _ATTEMPTS = "[0-9]{1,9}"
 

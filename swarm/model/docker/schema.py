@@ -12,7 +12,7 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.model import defaults
+from swarm.model.services import defaults
 
 # Words that have a special spelling in Docker's JSON keys. All others are just capitalised.
 SPELLINGS = {

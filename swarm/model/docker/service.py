@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.model import defaults
 from swarm.model.docker.codec import from_json, to_json
 from swarm.model.docker.enum_names import UPDATE_STATE
 from swarm.model.docker.json_values import (
@@ -17,9 +16,10 @@ from swarm.model.docker.json_values import (
     rfc3339_nano,
     without_empty,
 )
-from swarm.model.modes import is_job
-from swarm.model.schedules import is_scheduled
-from swarm.model.updates import awaits_promotion
+from swarm.model.services import defaults
+from swarm.model.services.modes import is_job
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.updates import awaits_promotion
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
 

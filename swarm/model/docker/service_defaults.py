@@ -11,9 +11,9 @@ from functools import cache
 from typing import Any
 
 from swarm import api
-from swarm.model.defaults import with_defaults
 from swarm.model.docker.codec import find_parent, to_json
 from swarm.model.docker.json_values import Json, get_value
+from swarm.model.services.defaults import with_defaults
 
 # The JSON paths for which managers fill in defaults. A parent must be listed before its children.
 _DEFAULTED_KEYS = (

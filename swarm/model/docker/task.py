@@ -9,7 +9,7 @@ from swarm.model.docker.json_values import Json, meta_to_json, rfc3339_nano, wit
 from swarm.model.docker.network import attachments_to_json
 from swarm.model.docker.service import job_iteration, ports_to_json
 from swarm.model.docker.task_status import desired_state, error_of, host_ports
-from swarm.model.modes import is_job
+from swarm.model.services.modes import is_job
 
 
 def task_to_json(view: api.TaskView) -> Json:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.model.docker.enum_names import TASK_STATE
-from swarm.model.modes import is_job
+from swarm.model.services.modes import is_job
 
 
 def desired_state(view: api.TaskView) -> str:

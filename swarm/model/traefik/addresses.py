@@ -10,7 +10,7 @@ from itertools import islice
 from swarm import api
 from swarm.model.docker import certificate_configs
 from swarm.model.docker.json_values import Json
-from swarm.model.ports import uses_traefik
+from swarm.model.networks.ports import uses_traefik
 from swarm.model.traefik.labels import ROUTER, TLS_ENTRY_POINTS, read_labels
 from swarm.model.traefik.rules import PATH_END
 

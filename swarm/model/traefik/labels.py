@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from swarm import api
-from swarm.model.stacks import PROJECT_LABEL, stack_or_project_of
+from swarm.model.stacks.stacks import PROJECT_LABEL, stack_or_project_of
 from swarm.model.traefik.domains import to_traefik_name
 from swarm.model.traefik.rules import ANY_HOST, Match, find_hosts, normalize_host, parse_rule
 

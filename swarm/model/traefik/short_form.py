@@ -10,9 +10,9 @@ import re
 from collections.abc import Collection, Mapping
 
 from swarm import api
-from swarm.model.modes import is_job
-from swarm.model.networks import PREDEFINED
-from swarm.model.ports import parse_port_range, uses_traefik
+from swarm.model.networks.networks import PREDEFINED
+from swarm.model.networks.ports import parse_port_range, uses_traefik
+from swarm.model.services.modes import is_job
 from swarm.model.traefik.domains import PUBLIC_NETWORK, is_domain, to_traefik_name
 
 # A rule with this many of the longest names is still short enough for the certificate service.

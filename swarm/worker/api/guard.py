@@ -10,7 +10,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.images.layout import ImageDamaged
-from swarm.model.rejections import NO_LONGER_A_MANAGER
+from swarm.model.calls.rejections import NO_LONGER_A_MANAGER
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle

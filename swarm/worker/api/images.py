@@ -9,7 +9,7 @@ from swarm import api
 from swarm.api.v1 import image_pb2_grpc
 from swarm.host.background import prepend
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
-from swarm.model.reference import is_demo, parse, short_name
+from swarm.model.images.reference import is_demo, parse, short_name
 from swarm.worker.api.guard import Context
 from swarm.worker.builds.folders import ask_client, unpack_context
 from swarm.worker.images.archive import read_chunks

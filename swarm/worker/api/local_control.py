@@ -19,10 +19,10 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.host.sockets.unix_path import short_path
-from swarm.model.containers import is_container, latest_run
-from swarm.model.local_calls import CONTROL_SOCKET
-from swarm.model.networks import predefined_networks
-from swarm.model.tasks import container_name_of, is_desired_running
+from swarm.model.calls.local_calls import CONTROL_SOCKET
+from swarm.model.networks.networks import predefined_networks
+from swarm.model.services.containers import is_container, latest_run
+from swarm.model.services.tasks import container_name_of, is_desired_running
 from swarm.model.units import ellipsis
 from swarm.worker.agent import error_text
 from swarm.worker.api.containers import list_processes

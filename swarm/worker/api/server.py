@@ -9,7 +9,7 @@ from typing import Any, Protocol
 import grpc.aio
 
 from swarm.host.keepalive import SERVER_KEEPALIVE
-from swarm.model.networks import join_host_port
+from swarm.model.networks.networks import join_host_port
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import limit_strangers, node_server_credentials
 from swarm.worker.api.guard import Context, Guard

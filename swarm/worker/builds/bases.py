@@ -15,7 +15,7 @@ from swarm import api
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import StoredImage
 from swarm.images.platforms import automatic_arguments
-from swarm.model.reference import InvalidReference, is_demo, parse
+from swarm.model.images.reference import InvalidReference, is_demo, parse
 from swarm.worker.images.archive import load_archive
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.registry import can_pull, pull_with_skopeo

@@ -12,7 +12,7 @@ from swarm import api
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries
-from swarm.model.runtimes import needs_containers_message
+from swarm.model.nodes.runtimes import needs_containers_message
 from swarm.worker.builds.folders import Folders
 from swarm.worker.builds.sandbox import list_missing_programs, list_sandboxes, remove_sandbox
 from swarm.worker.images.engine import image_engine

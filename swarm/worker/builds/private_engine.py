@@ -28,7 +28,7 @@ from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.layout import replace_file
 from swarm.images.room import DISK_FULL_HINT, NoRoom, is_disk_full
-from swarm.model.reference import is_loopback
+from swarm.model.images.reference import is_loopback
 from swarm.worker.builds.sandbox import Sandbox, open_sandbox
 from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.runtime.docker.images import DockerImages

@@ -24,7 +24,7 @@ from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import room_bytes
-from swarm.model.oom_scores import HELPER_OOM_SCORE
+from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.worker.builds import step_runtime
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.runtime.measured import CGROUPS

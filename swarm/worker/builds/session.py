@@ -20,8 +20,8 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1 import buildkit_pb2 as messages
 from swarm.host.sockets.unix_path import short_path
-from swarm.model.login import Login
-from swarm.model.reference import server_of
+from swarm.model.images.login import Login
+from swarm.model.images.reference import server_of
 from swarm.worker.builds.folders import Folders
 from swarm.worker.images.registry import decode_logins
 from swarm.worker.runtime.port import RuntimeRefused

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from swarm.model.reference import image_key
+from swarm.model.images.reference import image_key
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.runtime.port import LocalImage, TaskSpace
 

@@ -6,9 +6,9 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from swarm import api
-from swarm.model.containers import container_id_of_task, container_name_of, is_container
-from swarm.model.stacks import SERVICE_LABEL, stack_of
-from swarm.model.tasks import is_terminal
+from swarm.model.services.containers import container_id_of_task, container_name_of, is_container
+from swarm.model.services.tasks import is_terminal
+from swarm.model.stacks.stacks import SERVICE_LABEL, stack_of
 from swarm.worker.core.cleanup import keys_of, originals_of, task_image_key
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.runtime.port import LocalImage, TaskSpace

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import FROM_NODE
-from swarm.model.message_limits import clamp_message
 from swarm.model.messages import copy_with
 
 # Send at most this many task statuses per message, to stay within the message size limit.

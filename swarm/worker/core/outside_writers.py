@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
+from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.volumes import describe_volume
 from swarm.worker.core import events
 

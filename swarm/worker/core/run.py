@@ -7,28 +7,28 @@ from dataclasses import dataclass
 from typing import Literal
 
 from swarm import api
-from swarm.model import container_values
-from swarm.model.containers import (
-    compose_container_name,
-    container_id_of_task,
-    is_container,
-    swarm_labels,
-)
-from swarm.model.defaults import stop_grace_s
-from swarm.model.host_access import missing_access, needed_access
+from swarm.model.containers import templated_values
+from swarm.model.images.reference import is_demo
 from swarm.model.limits import DEPLOYER_LOG_OPTIONS_MAX
-from swarm.model.modes import is_job
-from swarm.model.networks import (
+from swarm.model.networks.networks import (
     LOCALHOST,
     ingress_ports,
     overlay_networks_of,
     predefined_network_of,
 )
-from swarm.model.placeholders import Values, expand_container, placeholder_values
-from swarm.model.ports import address_of
-from swarm.model.reference import is_demo
-from swarm.model.runtimes import PROCESS_RUNTIME
-from swarm.model.tasks import container_name_of
+from swarm.model.networks.ports import address_of
+from swarm.model.nodes.host_access import missing_access, needed_access
+from swarm.model.nodes.runtimes import PROCESS_RUNTIME
+from swarm.model.services.containers import (
+    compose_container_name,
+    container_id_of_task,
+    is_container,
+    swarm_labels,
+)
+from swarm.model.services.defaults import stop_grace_s
+from swarm.model.services.modes import is_job
+from swarm.model.services.placeholders import Values, expand_container, placeholder_values
+from swarm.model.services.tasks import container_name_of
 from swarm.model.units import parse_bytes
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
@@ -192,14 +192,14 @@ def _expand_templates(container: api.ContainerSpec, values: Values) -> None:
     """Expand the spec's templates in place, and raise ValueError if a result is invalid."""
     expand_container(container, values)
     for entry in container.env:
-        container_values.check_variable(entry)
+        templated_values.check_variable(entry)
     if container.hostname:
-        container_values.check_hostname(container.hostname)
+        templated_values.check_hostname(container.hostname)
     for mount in container.mounts:
-        container_values.check_mount_target(mount.target)
-        container_values.check_subpath(mount)
+        templated_values.check_mount_target(mount.target)
+        templated_values.check_subpath(mount)
         if mount.type == api.MOUNT_TYPE_BIND:
-            container_values.check_bind_source(mount.source)
+            templated_values.check_bind_source(mount.source)
 
 
 def task_labels(task: api.Task, node_id: str) -> dict[str, str]:

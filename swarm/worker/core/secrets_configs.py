@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model import defaults
-from swarm.model.file_target import target_path
+from swarm.model.containers.file_target import target_path
 from swarm.model.gotemplate import Limits, Template, TemplateError
-from swarm.model.placeholders import Values
+from swarm.model.services import defaults
+from swarm.model.services.placeholders import Values
 from swarm.worker.runtime.port import RuntimeRefused, TaskFile
 
 GOLANG = "golang"

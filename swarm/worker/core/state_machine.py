@@ -15,9 +15,9 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.model.conditions import SHUT_DOWN
-from swarm.model.scale import Scale
-from swarm.model.timers import Wakeups
+from swarm.model.cluster.scale import Scale
+from swarm.model.nodes.conditions import SHUT_DOWN
+from swarm.model.time.timers import Wakeups
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions

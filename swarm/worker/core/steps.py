@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from swarm import api
-from swarm.model.tasks import data_of
+from swarm.model.services.tasks import data_of
 from swarm.model.transfers import gate_report_id
 from swarm.worker.core import effects
 from swarm.worker.core.task import TaskStateMachine

@@ -24,12 +24,12 @@ from dataclasses import dataclass
 from enum import Enum
 
 from swarm import api
-from swarm.model import defaults
-from swarm.model.containers import is_container, is_one_off
 from swarm.model.limits import GRACE_NS_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
-from swarm.model.networks import predefined_network_of
-from swarm.model.tasks import is_desired_running
+from swarm.model.networks.networks import predefined_network_of
+from swarm.model.services import defaults
+from swarm.model.services.containers import is_container, is_one_off
+from swarm.model.services.tasks import is_desired_running
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.outside_writers import exclusive_data, why_waiting

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.limits import TASKS_PER_NODE_MAX
-from swarm.model.usage import USAGE_POINTS, USAGE_STEP_S
+from swarm.model.nodes.usage import USAGE_POINTS, USAGE_STEP_S
 
 
 class Point(NamedTuple):

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.model.settings import MULTI_WRITER
-from swarm.model.tasks import data_of
+from swarm.model.services.settings import MULTI_WRITER
+from swarm.model.services.tasks import data_of
 from swarm.worker.core.task import TaskStateMachine
 
 

@@ -27,9 +27,9 @@ from swarm.images.layout import (
     StoredImage,
 )
 from swarm.images.room import DISK_FULL_HINT, NoRoom, check_more, check_room, room_bytes
-from swarm.model import reference as references
+from swarm.model.images import reference as references
+from swarm.model.images.manifests import CONFIG_TYPE, CONFIG_TYPES, INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGES_PER_ARCHIVE_MAX
-from swarm.model.manifests import CONFIG_TYPE, CONFIG_TYPES, INDEX_TYPES, MANIFEST_TYPE
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry
 
 CONTAINERD_NAME = "io.containerd.image.name"

@@ -18,8 +18,8 @@ from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.background import Background
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import ImageDamaged, Layout
+from swarm.model.images.reference import image_key, is_demo, short_name
 from swarm.model.limits import IMAGE_RELEASE_KEYS_MAX
-from swarm.model.reference import image_key, is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
 from swarm.worker.builds.node import ConnectBuild, NodeBuilder

@@ -23,10 +23,10 @@ from swarm.host.background import cancel_and_wait
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import replace_file
 from swarm.images.registry_client import RegistryError
-from swarm.model.architectures import go_architecture
+from swarm.model.images.architectures import go_architecture
+from swarm.model.images.manifests import proven_configs
+from swarm.model.images.reference import image_key, parse
 from swarm.model.limits import PULLED_COPY_S_MAX
-from swarm.model.manifests import proven_configs
-from swarm.model.reference import image_key, parse
 from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.images.engine import image_engine
 from swarm.worker.images.fetcher import TICKET, OpenChannel, UnknownImage

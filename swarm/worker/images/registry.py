@@ -17,9 +17,9 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries, plain_http_message, untrusted_message
 from swarm.images.layout import MALFORMED, ImageDamaged
 from swarm.images.room import DISK_FULL_HINT, room_bytes
-from swarm.model.login import Login
-from swarm.model.reference import parse
-from swarm.model.runtimes import needs_containers_message
+from swarm.model.images.login import Login
+from swarm.model.images.reference import parse
+from swarm.model.nodes.runtimes import needs_containers_message
 from swarm.worker.images.archive import pack_folder
 from swarm.worker.images.engine import ImageEngine, image_engine
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused

@@ -19,8 +19,8 @@ from swarm.images.registry_client import (
     RemoteRegistry,
     UnreachableError,
 )
-from swarm.model.architectures import go_architecture
-from swarm.model.reference import Reference, parse
+from swarm.model.images.architectures import go_architecture
+from swarm.model.images.reference import Reference, parse
 from swarm.worker.images.registry import decode_login
 
 T = TypeVar("T")

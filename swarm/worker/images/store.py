@@ -18,8 +18,8 @@ from swarm.images.former import is_former, record_names
 from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
 from swarm.images.pieces import PartialBlob
 from swarm.images.room import check_more, check_room
+from swarm.model.images.reference import parse
 from swarm.model.limits import REPORTED_IMAGES_MAX
-from swarm.model.reference import parse
 from swarm.worker.images.archive import Loaded, load_archive, save_archives, write_uncompressed
 from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused
 

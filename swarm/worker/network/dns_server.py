@@ -20,7 +20,7 @@ from dns.message import Message
 from swarm.host.background import Background
 from swarm.host.sockets.listener import Listener
 from swarm.model import limits
-from swarm.model.rate_limit import TokenBucket
+from swarm.model.calls.rate_limit import TokenBucket
 from swarm.worker.core.network.names import REVERSE_DOMAIN, NameTable
 from swarm.worker.network import dns_messages
 from swarm.worker.network.dns_messages import (

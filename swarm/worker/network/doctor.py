@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import closing
 
 from swarm import api
-from swarm.model.networks import wireguard_port
+from swarm.model.networks.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan

@@ -12,8 +12,8 @@ from enum import Enum
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks import has_networks
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
+from swarm.model.networks.networks import has_networks
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.routes import Forwarder, RouteChanges, RouteRows, TaskRoute
 from swarm.worker.core.network.subsets import TaskIndex, take_first_tasks

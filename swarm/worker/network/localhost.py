@@ -12,7 +12,7 @@ from typing import IO
 
 from swarm import api
 from swarm.model.messages import copy_with
-from swarm.model.networks import LOCALHOST
+from swarm.model.networks.networks import LOCALHOST
 
 
 class LocalhostLock:

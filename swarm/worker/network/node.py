@@ -13,7 +13,7 @@ from typing import Any
 
 from swarm import api
 from swarm.host.background import Background
-from swarm.model.runtimes import CONTAINERS_HINT
+from swarm.model.nodes.runtimes import CONTAINERS_HINT
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.machine_routes import MachineRoutes
 from swarm.worker.network.dns_process import DnsProcess

@@ -21,8 +21,8 @@ from swarm import api
 from swarm.host.sockets.datagrams import bind_datagrams
 from swarm.host.sockets.listener import bind
 from swarm.model.limits import HANG_TIMEOUT_S, PORT_FAULTS_MAX
-from swarm.model.networks import LOCALHOST
-from swarm.model.ports import EVERY_IPV4_ADDRESS
+from swarm.model.networks.networks import LOCALHOST
+from swarm.model.networks.ports import EVERY_IPV4_ADDRESS
 from swarm.worker.core.effects import ClosePorts, TaskPort
 from swarm.worker.core.network.reservations import Published, Reservations
 from swarm.worker.core.network.routes import RouteChanges, RouteRows

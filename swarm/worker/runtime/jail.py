@@ -17,7 +17,7 @@ import warnings
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from swarm.model.oom_scores import HELPER_OOM_SCORE
+from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 
 # The helpers' exit codes tell their callers what went wrong.
 EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_NO_ROOM = 3, 4, 5

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 from swarm import api
 from swarm.model.limits import IMAGE_VOLUMES_MAX
-from swarm.model.settings import SHARED_VOLUMES
-from swarm.model.stacks import SERVICE_LABEL, anonymous_volume_labels
+from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.stacks.stacks import SERVICE_LABEL, anonymous_volume_labels
 from swarm.model.volumes import (
     anonymous_name,
     belongs_at,

@@ -520,7 +520,7 @@ class Runtime(Protocol):
     Methods raise only RuntimeRefused or RuntimeFailed.
     """
 
-    # The driver's key in `swarm.model.runtimes.DRIVERS`.
+    # The driver's key in `swarm.model.nodes.runtimes.DRIVERS`.
     name: ClassVar[str]
     capabilities: ClassVar[Capabilities] = Capabilities()
 

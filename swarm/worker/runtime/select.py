@@ -9,9 +9,9 @@ from pathlib import Path
 
 from swarm.images.layout import replace_file
 from swarm.images.room import is_disk_full_error
+from swarm.model.images.reference import DEMO_NAME
 from swarm.model.limits import HANG_TIMEOUT_S
-from swarm.model.reference import DEMO_NAME
-from swarm.model.runtimes import AUTOMATIC_DRIVERS, DRIVERS, RUNTIMES
+from swarm.model.nodes.runtimes import AUTOMATIC_DRIVERS, DRIVERS, RUNTIMES
 from swarm.worker.runtime.port import Runtime, RuntimeConfig, RuntimeFailed
 
 _CHOSEN_FILE = "chosen"

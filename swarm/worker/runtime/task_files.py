@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.model.file_target import FILE_PERMISSIONS
+from swarm.model.containers.file_target import FILE_PERMISSIONS
 from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused, TaskFile
 

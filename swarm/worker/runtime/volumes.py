@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from swarm import api
-from swarm.model.stacks import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LABEL
+from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LABEL
 
 
 class Volumes:

@@ -20,7 +20,7 @@ import aiohttp
 
 from swarm import api
 from swarm.host.background import cancel_and_wait
-from swarm.model.reference import is_loopback
+from swarm.model.images.reference import is_loopback
 from swarm.worker.volumes.outcome import StepFailed
 
 OUTAGE_S_MAX = 20.0  # A server can restart in this time.

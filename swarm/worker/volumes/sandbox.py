@@ -23,7 +23,7 @@ from typing import NamedTuple
 from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
 from swarm.images.room import is_disk_full
-from swarm.model.oom_scores import HELPER_OOM_SCORE
+from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.model.units import blank_unprintable
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone

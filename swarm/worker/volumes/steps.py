@@ -18,7 +18,7 @@ from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.limits import ERROR_LENGTH_MAX
 from swarm.model.messages import copy_with
-from swarm.model.networks import join_host_port, partition_host_port
+from swarm.model.networks.networks import join_host_port, partition_host_port
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.model.tasks import is_desired_running
-from swarm.model.updates import is_canary_waiting
+from swarm.model.services.tasks import is_desired_running
+from swarm.model.services.updates import is_canary_waiting
 from tests.support.docker.cli import DockerCli
 from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.loopback.load import PORT, load

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm.client import Client
-from swarm.model.updates import awaits_promotion
+from swarm.model.services.updates import awaits_promotion
 from tests.support.docker.cli import DockerCli
 from tests.support.loopback.cluster import Cluster, on_oci
 from tests.support.waiting import until

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.model.acting import Visitor as User
+from swarm.model.calls.acting import Visitor as User
 from tests.support.https import attacks
 from tests.support.https.attacks import site_labels
 from tests.support.https.site import HttpsSite, start_site

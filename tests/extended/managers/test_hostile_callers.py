@@ -10,7 +10,7 @@ import pytest
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.model.networks import JOIN_PORT
+from swarm.model.networks.networks import JOIN_PORT
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import create_request
 from swarm.security.tls import manager_channel

@@ -8,7 +8,7 @@ from collections.abc import Generator
 import pytest
 
 from swarm.manager.core.store import is_down
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
 from tests.support.networks.lab import SLOW_HEARTBEAT, Lab
 from tests.support.networks.settings import runs_on
 from tests.support.networks.traffic import send_traffic, wait_for_more

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from swarm import api
-from swarm.model.conditions import is_blocked
+from swarm.model.nodes.conditions import is_blocked
 from tests.support.linux.disks import fill
 from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
 from tests.support.loopback.small_node import small_disk

@@ -16,7 +16,7 @@ import pytest
 
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.model.local_calls import CONTROL_SOCKET
+from swarm.model.calls.local_calls import CONTROL_SOCKET
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.hostile import strangers
 from tests.support.linux.leftovers import check_log

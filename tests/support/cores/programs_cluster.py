@@ -7,7 +7,7 @@ from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.controlapi import stack
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node
-from swarm.model.modes import is_per_node
+from swarm.model.services.modes import is_per_node
 from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 NEVER = {"condition": api.RESTART_CONDITION_NONE}

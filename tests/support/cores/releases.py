@@ -14,7 +14,7 @@ from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests import requests
 from swarm.manager.core.store import Store
-from swarm.model.tasks import is_terminal
+from swarm.model.services.tasks import is_terminal
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT
 

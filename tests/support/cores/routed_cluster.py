@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.manager.core.controlapi import networks, service, stack
 from swarm.manager.core.dispatcher.sessions import Sessions
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
 
 DNSRR = api.EndpointSpec(mode=api.ENDPOINT_MODE_DNSRR)
 PUBLISHED = api.EndpointSpec(ports=[api.PortConfig(target_port=80)])

@@ -13,8 +13,8 @@ from swarm.manager.core.leader.reconciler import Budget, Reconciler, ReconcilerO
 from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
-from swarm.model.scale import Scale
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.cluster.scale import Scale
+from swarm.model.services.tasks import is_desired_running, is_terminal
 
 GIB = 1 << 30
 CPU = 1_000_000_000

@@ -22,7 +22,7 @@ from swarm import api
 from swarm.host.keepalive import SERVER_KEEPALIVE
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import wrap
-from swarm.model.usage import USAGE_POINTS
+from swarm.model.nodes.usage import USAGE_POINTS
 
 TASKS_PER_SERVICE = 20
 _BATCHES_PER_S = 50

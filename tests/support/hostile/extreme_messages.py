@@ -12,7 +12,7 @@ from swarm import api
 from swarm.manager.core.store import Store, StoreObject
 from swarm.manager.core.store.kinds import TABLES
 from swarm.manager.core.store.objects import revision_id, wrap
-from swarm.model.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL
 
 _M = TypeVar("_M", bound=Message)
 

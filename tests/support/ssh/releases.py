@@ -33,7 +33,7 @@ def build_wheel(folder: Path, version: str = NEXT, *, is_broken: bool = False) -
             with Path(source, "swarm/node/main.py").open("a") as main:
                 main.write(_BROKEN_MAIN)
         if version.startswith(NEXT):
-            with Path(source, "swarm/model/features.py").open("a") as features:
+            with Path(source, "swarm/model/cluster/features.py").open("a") as features:
                 features.write("FEATURE_LEVEL += 1\n")
         Path(source, "swarm/version.py").write_text(f'VERSION = "{version}"\n')
         build = [sys.executable, "-B", "-m", "hatchling", "build", "--target=wheel"]

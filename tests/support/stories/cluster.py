@@ -25,7 +25,7 @@ from swarm.manager.core.controlapi import backup_targets, objects
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.model.messages import copy_with
-from swarm.model.stacks import anonymous_volume_labels
+from swarm.model.stacks.stacks import anonymous_volume_labels
 from swarm.worker.core.events import Deregister, VolumesRemoved, Wake
 from swarm.worker.runtime.mounts import volume_names
 from tests.support.users import ROOT

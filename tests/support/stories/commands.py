@@ -18,8 +18,8 @@ from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations import volumes
-from swarm.model.containers import REMOVE_AFTER_NS, is_container, new_container_spec
-from swarm.model.settings import CANARY, SCHEDULE
+from swarm.model.services.containers import REMOVE_AFTER_NS, is_container, new_container_spec
+from swarm.model.services.settings import CANARY, SCHEDULE
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
 from tests.support.stories.backups import Backups

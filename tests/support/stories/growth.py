@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from swarm import api
-from swarm.model.settings import SCHEDULE
+from swarm.model.services.settings import SCHEDULE
 from tests.support.stories.cluster import StoryCluster
 from tests.support.stories.commands import new_spec
 

@@ -20,7 +20,7 @@ import pytest
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
-from swarm.model.rejections import ON_A_WORKER
+from swarm.model.calls.rejections import ON_A_WORKER
 
 NS = 1_000_000_000
 CODES = grpc.StatusCode

@@ -20,7 +20,7 @@ from swarm.client.endpoints import (
     parse_endpoints,
 )
 from swarm.client.errors import WorkerNodeError
-from swarm.model.rejections import ON_A_WORKER
+from swarm.model.calls.rejections import ON_A_WORKER
 from swarm.security.certificates import (
     KeyPair,
     Role,

@@ -8,9 +8,9 @@ import pytest
 from swarm import api
 from swarm.client.operations.history import describe_revision
 from swarm.client.operations.plans import diff_specs
-from swarm.model.acting import ACTS_FOR, describe_author
+from swarm.model.calls.acting import ACTS_FOR, describe_author
 from swarm.model.docker.service import service_spec_to_json
-from swarm.model.stacks import IMAGE_LABEL
+from swarm.model.stacks.stacks import IMAGE_LABEL
 
 NS = 1_000_000_000
 

@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from swarm import api
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks.stacks import RUN_LABEL
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from swarm.compose.errors import ComposeError
 from swarm.manager.core.controlapi.stack import deploy
 from swarm.manager.core.store import RandomIds, Store
 from swarm.model.limits import AUX_ADDRESSES_MAX
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 
 
 def read_stack(files, service="", networks=""):

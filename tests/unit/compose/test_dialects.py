@@ -9,8 +9,8 @@ import pytest
 from swarm import api
 from swarm.compose.command_words import split_command
 from swarm.compose.dialect import Dialect
-from swarm.model.containers import compose_container_name, resolves_to_itself
-from swarm.model.placeholders import expand_container
+from swarm.model.services.containers import compose_container_name, resolves_to_itself
+from swarm.model.services.placeholders import expand_container
 
 ANY, ON_FAILURE, NONE = (
     api.RESTART_CONDITION_ANY,

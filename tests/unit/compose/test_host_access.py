@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.model.security_options import format_security_options
+from swarm.model.containers.security_options import format_security_options
 
 
 def read_stack(files, keys):

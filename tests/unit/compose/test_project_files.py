@@ -18,8 +18,8 @@ from swarm.compose.project import format_notes
 from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.stack import Stack
 from swarm.model.limits import SECRET_BYTES_END, SENT_FILES_MAX
-from swarm.model.project_files import IMPORTING_LABEL, hash_path, list_sent_files
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.project_files import IMPORTING_LABEL, hash_path, list_sent_files
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.needs import needs
 
 

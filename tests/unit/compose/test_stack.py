@@ -7,9 +7,9 @@ from swarm import api
 from swarm.compose.project import format_notes
 from swarm.manager.core.controlapi import service_spec
 from swarm.manager.core.errors import InvalidRequest
+from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import FROM_USER
-from swarm.model.message_limits import clamp_message
-from swarm.model.ports import format_ports
+from swarm.model.networks.ports import format_ports
 
 SECOND = 1_000_000_000
 

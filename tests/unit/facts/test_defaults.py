@@ -7,8 +7,8 @@ from swarm.manager.core.controlapi.cluster import spec_with_defaults
 from swarm.manager.core.orchestrator import node_rules, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.scheduler import nodes
-from swarm.model import defaults
-from swarm.model.defaults import RESTART_DELAY_NS, STOP_GRACE_PERIOD_NS
+from swarm.model.services import defaults
+from swarm.model.services.defaults import RESTART_DELAY_NS, STOP_GRACE_PERIOD_NS
 from swarm.security import certificates
 
 SECOND = 1_000_000_000

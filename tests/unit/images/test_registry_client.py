@@ -12,8 +12,8 @@ import pytest
 
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.registry_client import DeniedError, RegistryError, RemoteRegistry
-from swarm.model.login import Login
-from swarm.model.reference import parse
+from swarm.model.images.login import Login
+from swarm.model.images.reference import parse
 
 
 class PlainHandler(BaseHTTPRequestHandler):

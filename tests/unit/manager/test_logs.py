@@ -17,7 +17,7 @@ from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
-from swarm.model.tasks import is_terminal
+from swarm.model.services.tasks import is_terminal
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime import port
 from tests.support.waiting import WAIT_S

@@ -1,6 +1,6 @@
 import pytest
 
-from swarm.model.reference import display_image
+from swarm.model.images.reference import display_image
 
 DIGEST = "sha256:" + "a" * 64
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.model.reference import full_name, is_loopback, parse, short_name
+from swarm.model.images.reference import full_name, is_loopback, parse, short_name
 
 DIGEST = f"sha256:{'a' * 64}"
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from swarm.model.networks import join_host_port
+from swarm.model.networks.networks import join_host_port
 from swarm.node.addresses import (
     Addresses,
     address_towards,

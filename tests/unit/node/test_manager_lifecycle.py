@@ -14,7 +14,7 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.storage.wal import Wal
-from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
+from swarm.model.cluster.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from swarm.node import manager_lifecycle as management
 from swarm.node import node as node_module
 from swarm.node.config import NodeConfig

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from swarm import api
-from swarm.model.features import FEATURE_LEVEL_MIN
+from swarm.model.cluster.features import FEATURE_LEVEL_MIN
 from swarm.node import reachability
 from swarm.node.addresses import Addresses
 from swarm.node.errors import JoinError

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from swarm.local import processes
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster, LocalNode
-from swarm.model.features import OLDER_RELEASE_ADVICE
+from swarm.model.cluster.features import OLDER_RELEASE_ADVICE
 from swarm.node.errors import StateFormatError
 from swarm.node.main import _lock_state_dir, command
 from tests.support.paths import ROOT

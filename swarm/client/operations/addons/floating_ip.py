@@ -16,8 +16,8 @@ from swarm.client.operations.containers import remove_if_exists
 from swarm.client.operations.logs import read_tail
 from swarm.client.operations.runs import watch_briefly
 from swarm.compose.stack import Stack
-from swarm.model.containers import Container
-from swarm.model.tasks import is_terminal
+from swarm.model.services.containers import Container
+from swarm.model.services.tasks import is_terminal
 from swarm.model.units import NS_PER_HOUR, name_all
 
 # Maps each node's name to the words that `deploy/floating-ip/floating-ip probe` has printed there.

@@ -12,8 +12,8 @@ from swarm.client.operations.runs import await_end, watch_container
 from swarm.gateways.engine_api import protocol
 from swarm.gateways.engine_api.containers.lookup import container_of, running_task
 from swarm.gateways.engine_api.containers.stdio import Relay, Streams, Write, detach_keys
-from swarm.model.containers import Container, is_stopped
-from swarm.model.tasks import is_terminal
+from swarm.model.services.containers import Container, is_stopped
+from swarm.model.services.tasks import is_terminal
 
 # Maps each attached client's relay to its container id. A terminal resize arrives as a separate
 # HTTP request, whose handler uses this map to find the relays.

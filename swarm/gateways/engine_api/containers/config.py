@@ -8,8 +8,7 @@ from itertools import islice
 from pathlib import PurePosixPath
 
 from swarm import api
-from swarm.model.containers import REMOVE_AFTER_NS, new_container_spec
-from swarm.model.defaults import LOG_DRIVER
+from swarm.model.containers.security_options import parse_security_options
 from swarm.model.docker import json_values as values
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS
@@ -23,16 +22,12 @@ from swarm.model.docker.original_settings import (
 )
 from swarm.model.docker.restart import parse_restart
 from swarm.model.limits import DURATION_NS_MAX, PORT_MAX, PORTS_PER_SERVICE_MAX
-from swarm.model.networks import (
-    HOST,
-    NONE,
-    overlay_networks_of,
-    predefined_network_of,
-)
-from swarm.model.placeholders import escape_container
-from swarm.model.ports import merge_duplicates, parse_port_range, set_address
-from swarm.model.security_options import parse_security_options
-from swarm.model.stacks import ANONYMOUS_LABEL
+from swarm.model.networks.networks import HOST, NONE, overlay_networks_of, predefined_network_of
+from swarm.model.networks.ports import merge_duplicates, parse_port_range, set_address
+from swarm.model.services.containers import REMOVE_AFTER_NS, new_container_spec
+from swarm.model.services.defaults import LOG_DRIVER
+from swarm.model.services.placeholders import escape_container
+from swarm.model.stacks.stacks import ANONYMOUS_LABEL
 from swarm.model.units import NS_PER_SECOND, quota_to_nano_cpus
 
 # These unsupported HostConfig settings protect nothing, so they are ignored with a warning.

@@ -16,11 +16,11 @@ from swarm.gateways.engine_api.containers.listing import expand_placeholders, no
 from swarm.gateways.engine_api.containers.lookup import container_of, running_task
 from swarm.gateways.engine_api.protocol import ConflictError, Request, Response, Route, Stream
 from swarm.images.image_settings import apply_changes, merge_settings, select_settings
-from swarm.model.containers import Container
 from swarm.model.docker.container import container_to_json
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_to_header
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.containers import Container
+from swarm.model.services.tasks import is_desired_running
 
 _CHUNK_BYTES = 1 << 20
 # This limit is very high because archives are streamed to the container and never stored here.

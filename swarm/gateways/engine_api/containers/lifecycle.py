@@ -28,11 +28,16 @@ from swarm.gateways.engine_api.containers.lookup import (
     running_task,
 )
 from swarm.gateways.engine_api.protocol import ConflictError, Request, Response, Route, Stream
-from swarm.model.containers import ALIVE_STATES, EXIT_NOT_STARTED, container_id_of, is_stopped
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import ApiError, Json, get_text
-from swarm.model.reference import is_demo
-from swarm.model.tasks import is_terminal
+from swarm.model.images.reference import is_demo
+from swarm.model.services.containers import (
+    ALIVE_STATES,
+    EXIT_NOT_STARTED,
+    container_id_of,
+    is_stopped,
+)
+from swarm.model.services.tasks import is_terminal
 
 _NOT_MODIFIED = Response(304)
 _DONE = Response(204)

@@ -15,12 +15,12 @@ from swarm.client.operations.names import hostnames
 from swarm.gateways.engine_api.containers.lookup import container_of
 from swarm.gateways.engine_api.images import shown_ids
 from swarm.gateways.engine_api.protocol import Request, Route
-from swarm.model.containers import ALIVE_STATES, Container
 from swarm.model.docker.container import container_summary, container_to_json
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
-from swarm.model.placeholders import PlaceholderError, expand_container, placeholder_values
+from swarm.model.services.containers import ALIVE_STATES, Container
+from swarm.model.services.placeholders import PlaceholderError, expand_container, placeholder_values
 
 
 def summarize_containers(client: Client, containers: Iterable[Container]) -> list[Json]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm import api
 from swarm.client.operations.container_lookup import get_container
 from swarm.gateways.engine_api.protocol import ConflictError, Request
-from swarm.model.containers import Container
+from swarm.model.services.containers import Container
 
 
 def container_of(request: Request) -> Container:

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.gateways.engine_api.containers.lookup import container_of
 from swarm.gateways.engine_api.protocol import Request, Route, Stream
-from swarm.model.containers import Container
 from swarm.model.docker.json_values import Json, rfc3339_nano
+from swarm.model.services.containers import Container
 from swarm.model.units import NS_PER_SECOND
 
 

@@ -14,7 +14,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.attach_input import STDIN_READ_BYTES, InputQueue
 from swarm.gateways.engine_api import protocol
 from swarm.host.sockets.listener import is_closed
-from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 
 _DISCONNECT_POLL_S = 1.0
 # How long to wait for the client to disconnect after the process exits.

@@ -13,9 +13,9 @@ from swarm.client.operations.runs import watch_briefly
 from swarm.gateways.engine_api.containers.config import update_host_config
 from swarm.gateways.engine_api.containers.lookup import container_of, require_standalone
 from swarm.gateways.engine_api.protocol import Request, Route
-from swarm.model.containers import Container, has_started
 from swarm.model.docker.json_values import Json
-from swarm.model.tasks import is_terminal
+from swarm.model.services.containers import Container, has_started
+from swarm.model.services.tasks import is_terminal
 
 # This covers the usual ten seconds for stopping a container, and a slow start.
 _RESTART_TIMEOUT_S = 30.0

@@ -14,14 +14,14 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.manager.core.store.kinds import by_number
-from swarm.model.containers import has_virtual_addresses
-from swarm.model.networks import (
+from swarm.model.networks.networks import (
     NODE_NUMBER_MAX,
     fixed_addresses_of,
     ip_of,
     overlay_networks_of,
     parse_subnet,
 )
+from swarm.model.services.containers import has_virtual_addresses
 
 
 class AddressUnavailable(FailedPrecondition):

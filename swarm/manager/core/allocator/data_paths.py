@@ -11,7 +11,7 @@ from ipaddress import IPv6Address, ip_address
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.limits import PORT_MAX
-from swarm.model.networks import NODE_NUMBER_MAX, fill_settings
+from swarm.model.networks.networks import NODE_NUMBER_MAX, fill_settings
 
 # The minimum MTU is the 576 bytes that IPv4 requires plus 130 for VXLAN, WireGuard and IPv6.
 _MTU_MIN = 706

@@ -3,8 +3,8 @@
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_dns_name
-from swarm.model.networks import dns_names_of, name_key
-from swarm.model.stacks import stack_of_name, stack_or_project_of
+from swarm.model.networks.networks import dns_names_of, name_key
+from swarm.model.stacks.stacks import stack_of_name, stack_or_project_of
 
 
 def find_late_names(view: View, current: api.Service, spec: api.ServiceSpec) -> list[str]:

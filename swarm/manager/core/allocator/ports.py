@@ -15,7 +15,7 @@ from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
 from swarm.model.limits import CHOSEN_PORTS
 from swarm.model.messages import copy_with
-from swarm.model.networks import agent_port, ingress_ports, registry_port
+from swarm.model.networks.networks import agent_port, ingress_ports, registry_port
 
 FIRST, LAST = CHOSEN_PORTS[0], CHOSEN_PORTS[-1]
 _COUNT = LAST - FIRST + 1

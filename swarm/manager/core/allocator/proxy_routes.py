@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_granted_domain, by_proxy_name
-from swarm.model.stacks import owns_stack
+from swarm.model.stacks.stacks import owns_stack
 from swarm.model.traefik.domains import is_domain
 from swarm.model.traefik.labels import UNKNOWN, Definition, definitions_of, owner_of
 from swarm.model.traefik.rules import ANY_HOST, PATH_END

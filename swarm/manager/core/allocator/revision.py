@@ -10,22 +10,22 @@ from swarm.manager.core.allocator.names import find_late_names
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
-from swarm.model.autoscaling import policy_of
-from swarm.model.containers import is_container, is_stopped
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_scaled_to_zero, replicas_of
-from swarm.model.networks import ingress_ports, predefined_network_of
-from swarm.model.ports import address_of
-from swarm.model.schedules import is_run_active, is_scheduled
-from swarm.model.settings import (
+from swarm.model.networks.networks import ingress_ports, predefined_network_of
+from swarm.model.networks.ports import address_of
+from swarm.model.services.autoscaling import policy_of
+from swarm.model.services.containers import is_container, is_stopped
+from swarm.model.services.modes import is_job, is_scaled_to_zero, replicas_of
+from swarm.model.services.schedules import is_run_active, is_scheduled
+from swarm.model.services.settings import (
     CANARY,
     CANARY_PROMOTE_AFTER,
     SCHEDULE,
     SCHEDULE_TIMEZONE,
     has_schedule,
 )
-from swarm.model.tasks import is_desired_running
-from swarm.model.updates import has_canary, is_frozen, is_paused
+from swarm.model.services.tasks import is_desired_running
+from swarm.model.services.updates import has_canary, is_frozen, is_paused
 
 
 def next_revision(

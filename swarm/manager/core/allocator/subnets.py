@@ -10,9 +10,8 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.ids import id_from_number
 from swarm.manager.core.store.kinds import by_address_block, by_route
-from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import TASKS_MAX
-from swarm.model.networks import (
+from swarm.model.networks.networks import (
     DEFAULT_ADDRESS_POOL,
     INGRESS_NAME,
     INGRESS_SUBNET,
@@ -22,6 +21,7 @@ from swarm.model.networks import (
     parse_route,
     span_of,
 )
+from swarm.model.services.autoscaling import most_replicas
 
 # Maps each reserved IP range to its purpose. Networks must not overlap these ranges.
 RESERVED_RANGES = {

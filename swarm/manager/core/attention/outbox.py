@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.attention.problems import kind_of
+from swarm.model.cluster.problems import describe_problem
 from swarm.model.limits import PROBLEMS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.problems import describe_problem
 from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsis
 
 # Problems that begin or end within this time share one message.

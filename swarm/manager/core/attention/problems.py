@@ -26,18 +26,38 @@ from swarm.manager.core.volumes.policy import (
     labelled_target,
     target_name_of,
 )
-from swarm.model import features
-from swarm.model.autoscaling import describe_autoscaling
-from swarm.model.conditions import conditions_of, describe_condition, was_shut_down
-from swarm.model.containers import is_container
+from swarm.model.cluster import features
+from swarm.model.cluster.roots import is_rotating
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
-from swarm.model.health import Criteria, Phase, Replica, ReplicaState, judge_replica, judge_service
-from swarm.model.modes import is_scaled_to_zero
-from swarm.model.ports import is_server
-from swarm.model.roots import is_rotating
-from swarm.model.schedules import describe_failed_run, describe_left_out, is_idle
-from swarm.model.stacks import stack_of
-from swarm.model.tasks import is_desired_running, is_terminal, runs_unhealthy, slot_key, why_ended
+from swarm.model.networks.ports import is_server
+from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
+from swarm.model.services.autoscaling import describe_autoscaling
+from swarm.model.services.containers import is_container
+from swarm.model.services.health import (
+    Criteria,
+    Phase,
+    Replica,
+    ReplicaState,
+    judge_replica,
+    judge_service,
+)
+from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.services.schedules import describe_failed_run, describe_left_out, is_idle
+from swarm.model.services.tasks import (
+    is_desired_running,
+    is_terminal,
+    runs_unhealthy,
+    slot_key,
+    why_ended,
+)
+from swarm.model.services.updates import (
+    awaits_promotion,
+    describe_canary,
+    is_paused,
+    last_of_update,
+    was_rolled_back,
+)
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.transfers import describe_transfer, has_ended, is_backup, is_copy, kind_name
 from swarm.model.units import (
     NS_PER_HOUR,
@@ -48,13 +68,6 @@ from swarm.model.units import (
     human_duration,
     human_size,
     join_names,
-)
-from swarm.model.updates import (
-    awaits_promotion,
-    describe_canary,
-    is_paused,
-    last_of_update,
-    was_rolled_back,
 )
 
 # A reboot takes less than this, and nobody should be woken for one.

@@ -4,7 +4,7 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import StoreChange, StoreObject, View
-from swarm.model.features import FEATURE_LEVEL, level_of_cluster, needs_upgrade
+from swarm.model.cluster.features import FEATURE_LEVEL, level_of_cluster, needs_upgrade
 from swarm.model.messages import copy_with
 
 

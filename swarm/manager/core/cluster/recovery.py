@@ -19,13 +19,13 @@ from swarm.manager.core.store import Applied, Store, StoreChange, View
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.snapshot import StoreImage
 from swarm.manager.core.volumes import marks, records
-from swarm.model.containers import is_container
-from swarm.model.cron import format_time
+from swarm.model.cluster.roots import NewRoot
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job
-from swarm.model.roots import NewRoot
-from swarm.model.schedules import is_scheduled
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.tasks import is_desired_running
+from swarm.model.time.cron import format_time
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import NS_PER_SECOND, truncate_id
 from swarm.model.volumes import is_disk_file_system

@@ -12,7 +12,7 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, View
-from swarm.model import roots
+from swarm.model.cluster import roots
 from swarm.model.messages import copy_with
 
 

@@ -27,8 +27,8 @@ from swarm.manager.core.consensus.raft.errors import (
 from swarm.manager.core.consensus.reads import Reads
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.snapshot import StoreImage
-from swarm.model import defaults
 from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT_BYTES_MAX
+from swarm.model.services import defaults
 
 # Process at most this many batches of Raft output in a row, so other events aren't starved.
 _READYS_PER_TURN = 4

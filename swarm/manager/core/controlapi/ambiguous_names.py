@@ -6,8 +6,8 @@ from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_dns_name
-from swarm.model.networks import dns_names_of, overlay_networks_of
-from swarm.model.stacks import project_of
+from swarm.model.networks.networks import dns_names_of, overlay_networks_of
+from swarm.model.stacks.stacks import project_of
 
 
 def warn_of_ambiguous_names(view: View, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:

@@ -18,11 +18,17 @@ from swarm.manager.core.volumes.policy import (
     target_name_of,
 )
 from swarm.manager.core.volumes.records import unique_name
-from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import BACKUP_TARGETS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_per_node
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.settings import (
+    BACKUP,
+    BACKUP_FOLDERS,
+    BACKUP_KEEP,
+    BACKUP_SCHEDULE,
+    NO_BACKUP,
+)
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import join_names
 

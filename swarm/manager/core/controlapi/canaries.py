@@ -11,7 +11,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.volumes.single_writer import limit_rollback
-from swarm.model.updates import has_canary, without_canary
+from swarm.model.services.updates import has_canary, without_canary
 
 
 def end(

@@ -11,11 +11,11 @@ from swarm.manager.core.errors import (
     out_of_sequence,
 )
 from swarm.manager.core.store import View
-from swarm.model import defaults
-from swarm.model.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX
 from swarm.model.messages import copy_with
-from swarm.model.networks import fill_settings
+from swarm.model.networks.networks import fill_settings
+from swarm.model.services import defaults
 
 # The cluster object has the same name as in Docker Swarm.
 NAME = "default"

@@ -7,11 +7,11 @@ from swarm import api
 from swarm.manager.core.controlapi.annotations import check_labels
 from swarm.manager.core.controlapi.images import parse_reference
 from swarm.manager.core.errors import InvalidRequest, apply_rule
-from swarm.model import container_values
-from swarm.model.devices import ALL_DEVICES, check_device
-from swarm.model.networks import HOST_GATEWAY, is_ip_address
-from swarm.model.placeholders import check_placeholders
-from swarm.model.signals import signal_number
+from swarm.model.containers import templated_values
+from swarm.model.containers.devices import ALL_DEVICES, check_device
+from swarm.model.containers.signals import signal_number
+from swarm.model.networks.networks import HOST_GATEWAY, is_ip_address
+from swarm.model.services.placeholders import check_placeholders
 from swarm.model.volumes import check_tmpfs_options
 
 _CAPABILITY = re.compile(r"[A-Z0-9_]+", re.IGNORECASE)
@@ -30,7 +30,7 @@ def check(spec: api.ServiceSpec) -> None:
     _check_image(container.image)
     check_labels("container labels", container.labels)
     for entry in container.env:
-        apply_rule(container_values.check_variable, entry)
+        apply_rule(templated_values.check_variable, entry)
     _check_mounts(container.mounts)
     _check_identity(container)
     _check_stop(container)
@@ -62,9 +62,9 @@ def _check_mount(mount: api.Mount) -> None:
     if not mount.target:
         raise InvalidRequest("A mount needs a target, such as target=/PATH/IN/CONTAINER.")
     if not mount.target.startswith(_TEMPLATE):
-        apply_rule(container_values.check_mount_target, mount.target)
+        apply_rule(templated_values.check_mount_target, mount.target)
     if mount.type == api.MOUNT_TYPE_BIND and not mount.source.startswith(_TEMPLATE):
-        apply_rule(container_values.check_bind_source, mount.source)
+        apply_rule(templated_values.check_bind_source, mount.source)
     if mount.type == api.MOUNT_TYPE_TMPFS and mount.source:
         raise InvalidRequest(f"tmpfs mount {mount.target} can't have a source")
     if mount.bind_propagation not in _PROPAGATIONS:
@@ -75,12 +75,12 @@ def _check_mount(mount: api.Mount) -> None:
     if mount.tmpfs_size_bytes < 0:
         raise InvalidRequest(f"mount {mount.target}: tmpfs-size cannot be negative")
     apply_rule(check_tmpfs_options, mount)
-    apply_rule(container_values.check_subpath, mount)
+    apply_rule(templated_values.check_subpath, mount)
 
 
 def _check_identity(container: api.ContainerSpec) -> None:
     if container.hostname and _TEMPLATE not in container.hostname:
-        apply_rule(container_values.check_hostname, container.hostname)
+        apply_rule(templated_values.check_hostname, container.hostname)
     for what, value in (("user", container.user), *(("group", g) for g in container.groups)):
         if _SPACE_OR_NUL.search(value):
             raise InvalidRequest(f"invalid {what} '{value}': it can't contain spaces")

@@ -13,13 +13,13 @@ from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.orchestrator.health_criteria import is_on_down_node
 from swarm.manager.core.store import Draft, View, is_down, precondition
 from swarm.manager.core.store.ports import port_key
-from swarm.model.containers import Container, is_container, is_stopped
+from swarm.model.containers.signals import SIGKILL, signal_number
 from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_per_node
-from swarm.model.networks import fixed_addresses_of
-from swarm.model.signals import SIGKILL, signal_number
-from swarm.model.tasks import has_process, is_desired_running
+from swarm.model.networks.networks import fixed_addresses_of
+from swarm.model.services.containers import Container, is_container, is_stopped
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.tasks import has_process, is_desired_running
 
 
 def start(view: View, request: api.StartContainerRequest, who: str) -> api.Transaction:

@@ -16,10 +16,10 @@ from swarm.manager.core.volumes.policy import (
     left_out_folders,
     policy_of,
 )
-from swarm.model.modes import is_per_node
-from swarm.model.project_files import sent_file_version
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
+from swarm.model.stacks.project_files import sent_file_version
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import join_names
 from swarm.model.volumes import is_local_volume
 

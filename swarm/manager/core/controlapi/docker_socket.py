@@ -15,10 +15,10 @@ from swarm.manager.core.scheduler.nodes import NodeInfo, count_nodes
 from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinity_of
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.autoscaling import most_replicas
 from swarm.model.docker.access import find_socket
-from swarm.model.modes import is_per_node, is_scaled_to_zero
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_per_node, is_scaled_to_zero
+from swarm.model.services.tasks import is_desired_running
 
 
 def warn_of_worker_socket(view: View, spec: api.ServiceSpec) -> Iterator[str]:

@@ -12,12 +12,12 @@ from swarm.manager.core.store.image_names import find_by_name, is_own, without_a
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_image
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.store.tables import revisions_in_use
+from swarm.model.calls.rejections import IMAGE_CONFLICT
+from swarm.model.images.manifests import INDEX_TYPES, MANIFEST_TYPE, platforms_of_image
+from swarm.model.images.reference import InvalidReference, Reference, is_demo, parse
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
-from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE, platforms_of_image
 from swarm.model.messages import copy_with
-from swarm.model.reference import InvalidReference, Reference, is_demo, parse
-from swarm.model.rejections import IMAGE_CONFLICT
-from swarm.model.runtimes import DEMO_RUNTIME, PROCESS_RUNTIME
+from swarm.model.nodes.runtimes import DEMO_RUNTIME, PROCESS_RUNTIME
 from swarm.model.units import truncate_id
 
 _SHORTEST_ID = 4

@@ -17,8 +17,7 @@ from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
 from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.kinds import by_route
-from swarm.model import networks
-from swarm.model.autoscaling import most_replicas
+from swarm.model.calls.rejections import NEEDED_BY_RELEASE
 from swarm.model.limits import (
     ALIASES_MAX,
     AUX_ADDRESSES_MAX,
@@ -27,8 +26,9 @@ from swarm.model.limits import (
     PORT_MAX,
 )
 from swarm.model.messages import copy_with
-from swarm.model.rejections import NEEDED_BY_RELEASE
-from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
+from swarm.model.networks import networks
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
 _DATA_PATH_PORT_MIN = 1024
 

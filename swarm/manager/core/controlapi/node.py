@@ -17,10 +17,10 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import has_backup
 from swarm.manager.core.volumes.groups import warn_of_replicas
-from swarm.model.features import is_too_old
+from swarm.model.calls.rejections import NODE_TOO_OLD
+from swarm.model.cluster.features import is_too_old
 from swarm.model.messages import copy_with
-from swarm.model.rejections import NODE_TOO_OLD
-from swarm.model.tasks import is_terminal
+from swarm.model.services.tasks import is_terminal
 from swarm.model.volumes import is_folder
 
 

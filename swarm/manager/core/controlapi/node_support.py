@@ -10,8 +10,8 @@ from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
-from swarm.model.isolation import find_container_need, runs_only_demo
-from swarm.model.runtimes import CONTAINERS_HINT
+from swarm.model.containers.isolation import find_container_need, runs_only_demo
+from swarm.model.nodes.runtimes import CONTAINERS_HINT
 
 
 def check_runtime(view: View, spec: api.ServiceSpec) -> None:

@@ -7,11 +7,11 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.bind_sources import list_paths
-from swarm.model.autoscaling import most_replicas
-from swarm.model.modes import is_per_node
-from swarm.model.networks import HOST_GATEWAY
-from swarm.model.reference import is_loopback
-from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.images.reference import is_loopback
+from swarm.model.networks.networks import HOST_GATEWAY
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.units import join_names
 from swarm.model.volumes import is_named_volume
 

@@ -12,7 +12,13 @@ from swarm.manager.core.store.kinds import (
     by_volume_name,
 )
 from swarm.model.limits import NAME_LENGTH_MAX
-from swarm.model.stacks import owns_stack, project_of, stack_of, stack_of_annotations, stack_of_name
+from swarm.model.stacks.stacks import (
+    owns_stack,
+    project_of,
+    stack_of,
+    stack_of_annotations,
+    stack_of_name,
+)
 from swarm.model.volumes import VOLUME_NAME, is_anonymous_name
 
 

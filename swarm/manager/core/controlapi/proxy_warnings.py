@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.model.ports import uses_traefik
+from swarm.model.networks.ports import uses_traefik
 from swarm.model.traefik.domains import CERTIFICATES_NETWORK, PUBLIC_NETWORK
 from swarm.model.traefik.labels import SERVICE, read_labels
 

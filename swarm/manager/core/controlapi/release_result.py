@@ -9,7 +9,8 @@ from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.health_criteria import criteria_of
 from swarm.manager.core.store import View
-from swarm.model.health import (
+from swarm.model.messages import copy_with
+from swarm.model.services.health import (
     Criteria,
     Phase,
     Replica,
@@ -18,13 +19,12 @@ from swarm.model.health import (
     add_up,
     judge_replica,
 )
-from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_scaled_to_zero
-from swarm.model.schedules import is_scheduled
-from swarm.model.settings import has_schedule
-from swarm.model.tasks import SlotKey, slot_key, why_ended
+from swarm.model.services.modes import is_job, is_scaled_to_zero
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.settings import has_schedule
+from swarm.model.services.tasks import SlotKey, slot_key, why_ended
+from swarm.model.services.updates import awaited_to_complete, has_canary
 from swarm.model.units import blank_unprintable, ellipsis
-from swarm.model.updates import awaited_to_complete, has_canary
 
 # The reason is shown in a column of `stack history`.
 _ERROR_WIDTH_MAX = 60

@@ -16,8 +16,8 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import redacted
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_scaled_to_zero
-from swarm.model.stacks import ONE_OFF_OF_LABEL, stack_of
+from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, stack_of
 
 # Each release keeps its images on the nodes' disks. Helm keeps the same number.
 KEPT_RELEASES = 10

@@ -13,7 +13,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import anonymous
 from swarm.manager.core.volumes.single_writer import SHARING_HINT, exclusive_mounts
-from swarm.model.stacks import short_name, stack_of
+from swarm.model.stacks.stacks import short_name, stack_of
 from swarm.model.volumes import describe_volume
 
 # A service may be split into a few. The limit keeps a large file from costing quadratic time.

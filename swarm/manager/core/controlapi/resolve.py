@@ -8,7 +8,7 @@ from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of
 from swarm.model.limits import NAME_LENGTH_MAX
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.tasks import is_desired_running
 
 # When an id prefix is ambiguous, stop counting its matches at this number.
 _MATCHES_COUNTED_MAX = 100

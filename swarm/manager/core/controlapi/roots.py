@@ -9,7 +9,7 @@ from swarm.manager.core.controlapi.cluster import require_cluster
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model import roots
+from swarm.model.cluster import roots
 from swarm.model.limits import FORMER_ROOTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.units import join_names

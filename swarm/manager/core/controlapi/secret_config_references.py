@@ -10,9 +10,9 @@ from swarm import api
 from swarm.manager.core.controlapi.stack_versions import newest
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
-from swarm.model import defaults
-from swarm.model.file_target import FILE_PERMISSIONS, SECRETS_FOLDER, target_path
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.containers.file_target import FILE_PERMISSIONS, SECRETS_FOLDER, target_path
+from swarm.model.services import defaults
+from swarm.model.stacks.stacks import STACK_LABEL
 
 
 def resolve(view: View, container: api.ContainerSpec) -> None:

@@ -38,15 +38,15 @@ from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.manager.core.volumes import anonymous, single_writer
-from swarm.model import defaults
-from swarm.model.autoscaling import most_replicas, policy_of
-from swarm.model.containers import is_container
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job
-from swarm.model.schedules import is_run_active, is_scheduled
-from swarm.model.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
+from swarm.model.services import defaults
+from swarm.model.services.autoscaling import most_replicas, policy_of
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job
+from swarm.model.services.schedules import is_run_active, is_scheduled
+from swarm.model.services.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
+from swarm.model.services.updates import has_canary
 from swarm.model.units import name_all
-from swarm.model.updates import has_canary
 
 _LOGIN_BYTES_MAX = 64 << 10
 

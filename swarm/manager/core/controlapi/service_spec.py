@@ -10,14 +10,14 @@ from swarm.manager.core.controlapi import container_spec, secret_config_referenc
 from swarm.manager.core.controlapi.annotations import check_labels, check_name
 from swarm.manager.core.errors import InvalidRequest, apply_rule
 from swarm.manager.core.scheduler.constraint import label_key, parse_all
-from swarm.model import restart, settings
-from swarm.model.autoscaling import policy_of
-from swarm.model.containers import is_container
-from swarm.model.cron import ever_matches
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import ADDRESSES_PER_PORT_MAX, PORT_MAX, TASKS_MAX
-from swarm.model.modes import is_job, is_per_node
-from swarm.model.networks import addresses_overlap, ingress_ports, parse_host_ip
+from swarm.model.networks.networks import addresses_overlap, ingress_ports, parse_host_ip
+from swarm.model.services import restart, settings
+from swarm.model.services.autoscaling import policy_of
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, is_per_node
+from swarm.model.time.cron import ever_matches
 from swarm.model.traefik.short_form import check_endpoint_mode
 from swarm.model.units import format_duration
 

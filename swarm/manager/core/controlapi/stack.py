@@ -36,15 +36,15 @@ from swarm.manager.core.store.objects import deletion_of, unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_scaled_to_zero
-from swarm.model.networks import fixed_addresses_of
-from swarm.model.placeholders import select_checked_templates
-from swarm.model.project_files import sent_file_version
-from swarm.model.restart import furthest_per_slot, has_run
-from swarm.model.settings import SCHEDULE, has_schedule
-from swarm.model.stacks import EMPTY_STACK_NAME, STACK_LABEL, STACK_NAME, short_name
-from swarm.model.tasks import has_failed
-from swarm.model.updates import awaited_to_complete, is_paused
+from swarm.model.networks.networks import fixed_addresses_of
+from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.services.placeholders import select_checked_templates
+from swarm.model.services.restart import furthest_per_slot, has_run
+from swarm.model.services.settings import SCHEDULE, has_schedule
+from swarm.model.services.tasks import has_failed
+from swarm.model.services.updates import awaited_to_complete, is_paused
+from swarm.model.stacks.project_files import sent_file_version
+from swarm.model.stacks.stacks import EMPTY_STACK_NAME, STACK_LABEL, STACK_NAME, short_name
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)

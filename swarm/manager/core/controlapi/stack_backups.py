@@ -20,7 +20,7 @@ from swarm.manager.core.volumes.coverage import target_of_last
 from swarm.manager.core.volumes.groups import can_back_up, data_of_service, groups_of_stack
 from swarm.manager.core.volumes.policy import is_excluded, labelled_target
 from swarm.model.limits import SET_PARTS_MAX
-from swarm.model.stacks import EMPTY_STACK_NAME
+from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 
 
 class Origin(NamedTuple):

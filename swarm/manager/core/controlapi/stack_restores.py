@@ -24,7 +24,7 @@ from swarm.manager.core.volumes.coverage import has_backup, is_current
 from swarm.manager.core.volumes.policy import written_folders
 from swarm.model.limits import SET_PARTS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.settings import BACKUP_FOLDERS
+from swarm.model.services.settings import BACKUP_FOLDERS
 from swarm.model.units import join_names, truncate_id
 from swarm.model.volumes import bound_folder, is_anonymous_name, is_folder
 

@@ -17,12 +17,12 @@ from swarm.manager.core.errors import ChangedSincePlan, FailedPrecondition
 from swarm.manager.core.orchestrator.health_criteria import criteria_of
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import image_id_of
-from swarm.model.health import Phase, judge_service
-from swarm.model.login import Login
+from swarm.model.images.login import Login
+from swarm.model.images.reference import parse
 from swarm.model.messages import copy_with
-from swarm.model.networks import overlay_networks_of
-from swarm.model.reference import parse
-from swarm.model.updates import is_paused, is_rolling_back
+from swarm.model.networks.networks import overlay_networks_of
+from swarm.model.services.health import Phase, judge_service
+from swarm.model.services.updates import is_paused, is_rolling_back
 from swarm.model.volumes import is_named_volume
 
 DATA_NOTE = "Data in volumes, such as a database's schema, isn't rolled back."

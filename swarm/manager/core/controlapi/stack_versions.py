@@ -14,7 +14,7 @@ from swarm import api
 from swarm.manager.core.controlapi.secrets_configs import NAME_LENGTH_MAX
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_stack_label
-from swarm.model.stacks import VERSION_OF_LABEL
+from swarm.model.stacks.stacks import VERSION_OF_LABEL
 
 _Version = api.Secret | api.Config
 _NUMBER = re.compile(r"_v([0-9]{1,9})\Z")

@@ -33,11 +33,11 @@ from swarm.manager.core.volumes.groups import (
 )
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.manager.core.volumes.policy import labelled_target
-from swarm.model.containers import is_container
 from swarm.model.limits import SET_PARTS_MAX, TRANSFERS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.settings import BACKUP_FOLDERS
-from swarm.model.stacks import stack_of
+from swarm.model.services.containers import is_container
+from swarm.model.services.settings import BACKUP_FOLDERS
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.transfers import (
     STATE_REPOSITORY,
     describe_conflict,

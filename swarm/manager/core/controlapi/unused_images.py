@@ -7,8 +7,8 @@ from swarm.manager.core.controlapi import images
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import deletion_of
-from swarm.model.reference import image_key
-from swarm.model.stacks import stack_of
+from swarm.model.images.reference import image_key
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 
 # A user who has just built or pulled an image gets this long to name it or to run it.

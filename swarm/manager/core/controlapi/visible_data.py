@@ -19,9 +19,9 @@ from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import anonymous, departures, records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
-from swarm.model.stacks import stack_of
+from swarm.model.services.updates import is_withheld
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_withheld
 from swarm.model.volumes import (
     belongs_at,
     clean_path,

@@ -20,10 +20,10 @@ from swarm.manager.core.volumes import anonymous, marks, records
 from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
+from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.rejections import volume_in_use_message
-from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
+from swarm.model.services.tasks import is_desired_running, is_terminal, slot_key_of
 from swarm.model.transfers import describe_conflict, has_ended, kind_name
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volume_names import VolumeNames

@@ -1,8 +1,8 @@
 """Limit how often a node's description is forwarded to the leader and stored."""
 
 from swarm import api
+from swarm.model.calls.rate_limit import RateLimit
 from swarm.model.limits import DESCRIPTIONS_PER_NODE
-from swarm.model.rate_limit import RateLimit
 
 
 class DescriptionLimit:

@@ -21,8 +21,8 @@ from swarm.manager.core.store.kinds import (
     by_unreported_images,
 )
 from swarm.manager.core.volumes.groups import group_of
-from swarm.model.reference import image_key
-from swarm.model.tasks import is_terminal
+from swarm.model.images.reference import image_key
+from swarm.model.services.tasks import is_terminal
 from swarm.model.transfers import is_running
 
 DOWNLOAD_WINDOW_S = 30.0

@@ -17,10 +17,10 @@ from math import inf
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
-from swarm.model import defaults
+from swarm.model.calls.rate_limit import TokenBucket
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import HANG_TIMEOUT_S, RESTARTS_PER_NODE
-from swarm.model.rate_limit import TokenBucket
-from swarm.model.scale import Scale
+from swarm.model.services import defaults
 from swarm.model.units import NS_PER_SECOND
 
 # A node times out after this many heartbeat periods of silence. The goal is to mark a dead node

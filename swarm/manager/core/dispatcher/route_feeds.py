@@ -13,7 +13,7 @@ from swarm.manager.core.dispatcher.topics import EVERYONE, serialize_routes
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import View
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
 
 # An agent leaves a manager that is silent for this long, even with 10,000 nodes. So if the queues
 # stay full for longer, their agents have stopped reading, and the others don't wait for them.

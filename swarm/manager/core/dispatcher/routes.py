@@ -18,19 +18,19 @@ from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
 from swarm.manager.core.store.task_counts import add_count
-from swarm.model.autoscaling import most_replicas
-from swarm.model.containers import compose_container_name, has_virtual_addresses
+from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
-from swarm.model.networks import (
+from swarm.model.networks.networks import (
     OVERLAP_OPTION,
     first_hostname_of,
     ingress_ports,
     overlay_networks_of,
     parse_subnet,
 )
-from swarm.model.scale import Scale
-from swarm.model.stacks import project_of
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.containers import compose_container_name, has_virtual_addresses
+from swarm.model.services.tasks import is_desired_running
+from swarm.model.stacks.stacks import project_of
 
 _TO_EVERYONE = (EVERYONE,)
 

@@ -24,11 +24,11 @@ from swarm.manager.core.store import RowKey, StoreChange, View
 from swarm.manager.core.store.kinds import by_discarding_node, by_held_image, by_involved_node
 from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.manager.core.volumes import marks
+from swarm.model.cluster.roots import trusted_root_ids, trusted_roots
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import TASKS_PER_NODE_MAX
-from swarm.model.roots import trusted_root_ids, trusted_roots
-from swarm.model.scale import Scale
-from swarm.model.tasks import is_terminal
-from swarm.model.timers import Wakeups
+from swarm.model.services.tasks import is_terminal
+from swarm.model.time.timers import Wakeups
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1

@@ -20,9 +20,9 @@ from swarm.manager.core.leader.reconciler import Budget, Reconciler, ReconcilerO
 from swarm.manager.core.quarantine import Failure, reason_of
 from swarm.manager.core.store import Ids, StoreChange
 from swarm.manager.core.store.grouping import BATCH_BYTES_MAX
+from swarm.model.calls.rate_limit import RateLimit
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import STATUS_DETAILS_PER_NODE
-from swarm.model.rate_limit import RateLimit
-from swarm.model.scale import Scale
 
 # Limit the task statuses per transaction, so that each log entry is quick to apply.
 _STATUS_BATCH_MAX = 200

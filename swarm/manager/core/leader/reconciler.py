@@ -51,15 +51,15 @@ from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.reverse_index import ReverseIndex
 from swarm.manager.core.transfers.agenda import Agenda
+from swarm.model.calls.rate_limit import RateLimit
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE
-from swarm.model.modes import is_per_node
-from swarm.model.rate_limit import RateLimit
-from swarm.model.scale import Scale
-from swarm.model.tasks import SlotKey, is_terminal, slot_key
-from swarm.model.timers import Wakeups
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.tasks import SlotKey, is_terminal, slot_key
+from swarm.model.services.updates import in_progress
+from swarm.model.time.timers import Wakeups
 from swarm.model.transfers import held_node_ids
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import in_progress
 
 # Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
 CHECKS_PER_REPAIR = 10

@@ -9,7 +9,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import StoreChange, StoreObject, View, is_down, precondition
 from swarm.model.messages import copy_with
-from swarm.model.timers import Wakeups
+from swarm.model.time.timers import Wakeups
 
 # A pass looks at this many tasks, which takes about 3 ms.
 _TASKS_PER_PASS = 200

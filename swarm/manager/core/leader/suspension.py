@@ -23,7 +23,7 @@ from swarm.manager.core.scheduler.filters import first_rejection, has_room, is_e
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, View
-from swarm.model.tasks import slot_key
+from swarm.model.services.tasks import slot_key
 
 # When processing a service raises an exception, check at most this many nodes to find the cause.
 _SUSPECTS_MAX = 3

@@ -12,12 +12,18 @@ from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update_status import abort_canary
+from swarm.model.images.reference import display_image
 from swarm.model.messages import copy_with
-from swarm.model.modes import replicas_of
-from swarm.model.reference import display_image
-from swarm.model.tasks import SlotKey, is_desired_running, is_healthy, runs_unhealthy, task_name
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.tasks import (
+    SlotKey,
+    is_desired_running,
+    is_healthy,
+    runs_unhealthy,
+    task_name,
+)
+from swarm.model.services.updates import is_canary_waiting
 from swarm.model.units import format_duration
-from swarm.model.updates import is_canary_waiting
 
 _NAMES_SHOWN_MAX = 3
 

@@ -16,10 +16,10 @@ from swarm.manager.core.orchestrator.eviction import (
 )
 from swarm.manager.core.orchestrator.expiry import slot_of
 from swarm.manager.core.store import Draft
-from swarm.model.containers import has_started, is_stopped
 from swarm.model.messages import copy_with
-from swarm.model.modes import with_replicas
-from swarm.model.tasks import SlotKey, is_terminal
+from swarm.model.services.containers import has_started, is_stopped
+from swarm.model.services.modes import with_replicas
+from swarm.model.services.tasks import SlotKey, is_terminal
 from swarm.model.units import NS_PER_SECOND
 
 # A start fails if no node has taken the container after this time.

@@ -15,12 +15,12 @@ from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job
-from swarm.model.restart import FailureStreak, backoff_ns
-from swarm.model.settings import RESTART_MAX_DELAY
-from swarm.model.tasks import SlotKey, is_interrupted
+from swarm.model.services.modes import is_job
+from swarm.model.services.restart import FailureStreak, backoff_ns
+from swarm.model.services.settings import RESTART_MAX_DELAY
+from swarm.model.services.tasks import SlotKey, is_interrupted
+from swarm.model.services.updates import is_withheld, last_started, writes_data
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_withheld, last_started, writes_data
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"

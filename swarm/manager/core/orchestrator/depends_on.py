@@ -12,16 +12,10 @@ from itertools import takewhile
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
-from swarm.model.schedules import is_scheduled
-from swarm.model.tasks import (
-    SlotKey,
-    has_exited,
-    is_desired_running,
-    is_healthy,
-    slot_key,
-)
-from swarm.model.updates import is_frozen, is_paused, was_rolled_back
+from swarm.model.services.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.tasks import SlotKey, has_exited, is_desired_running, is_healthy, slot_key
+from swarm.model.services.updates import is_frozen, is_paused, was_rolled_back
 
 _WORDS_BY_CONDITION = {
     api.DEPENDENCY_CONDITION_STARTED: "to run",

@@ -22,10 +22,10 @@ from swarm.manager.core.orchestrator.eviction import (
 from swarm.manager.core.orchestrator.update import Progress, Rollout
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.store import is_down
-from swarm.model import restart
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.services import restart
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.services.updates import in_progress, is_withheld
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import in_progress, is_withheld
 
 # A task that hangs while it starts must not keep all other services from being rebalanced.
 _REBALANCING_TIMEOUT_NS = 600 * NS_PER_SECOND

@@ -13,10 +13,10 @@ from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import holds, records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.model.conditions import SHUT_DOWN, conditions_of, is_blocked, is_shutting_down
-from swarm.model.containers import is_one_off
-from swarm.model.networks import fixed_addresses_of
-from swarm.model.tasks import data_of, has_process, is_desired_running, is_terminal
+from swarm.model.networks.networks import fixed_addresses_of
+from swarm.model.nodes.conditions import SHUT_DOWN, conditions_of, is_blocked, is_shutting_down
+from swarm.model.services.containers import is_one_off
+from swarm.model.services.tasks import data_of, has_process, is_desired_running, is_terminal
 from swarm.model.transfers import describe_transfer
 
 

@@ -11,8 +11,8 @@ from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import precondition
-from swarm.model.tasks import SlotKey, is_desired_running
-from swarm.model.updates import is_paused
+from swarm.model.services.tasks import SlotKey, is_desired_running
+from swarm.model.services.updates import is_paused
 
 
 def slot_of(service_id: str) -> SlotKey:

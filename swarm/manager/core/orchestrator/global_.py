@@ -17,7 +17,7 @@ from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import is_down
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def plan_slots(service: api.Service) -> Plan:

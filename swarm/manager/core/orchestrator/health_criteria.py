@@ -1,4 +1,4 @@
-"""Gather from the store what `swarm.model.health` needs to judge a service."""
+"""Gather from the store what `swarm.model.services.health` needs to judge a service."""
 
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import is_migration
@@ -6,10 +6,10 @@ from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down
-from swarm.model.health import Criteria
-from swarm.model.modes import is_per_node
-from swarm.model.schedules import acting_revision
-from swarm.model.tasks import has_failed, is_desired_running
+from swarm.model.services.health import Criteria
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.schedules import acting_revision
+from swarm.model.services.tasks import has_failed, is_desired_running
 
 
 def criteria_of(view: View, service: api.Service, now_ns: int) -> Criteria:

@@ -22,8 +22,8 @@ from swarm.manager.core.store.kinds import (
     by_image,
     has_unreported_images,
 )
-from swarm.model.conditions import is_blocked
 from swarm.model.messages import copy_with
+from swarm.model.nodes.conditions import is_blocked
 from swarm.model.units import NS_PER_HOUR
 
 COPIES = 2

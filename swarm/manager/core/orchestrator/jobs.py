@@ -20,10 +20,10 @@ from swarm.manager.core.orchestrator.update import Progress, Rollouts
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import is_down
-from swarm.model.conditions import is_shutting_down
-from swarm.model.modes import is_per_node
-from swarm.model.schedules import is_of_current_run
-from swarm.model.tasks import (
+from swarm.model.nodes.conditions import is_shutting_down
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.schedules import is_of_current_run
+from swarm.model.services.tasks import (
     SlotKey,
     has_process,
     is_desired_running,

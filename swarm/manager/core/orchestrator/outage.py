@@ -16,8 +16,8 @@ from swarm.manager.core.orchestrator.eviction import (
     can_keep_running,
 )
 from swarm.manager.core.orchestrator.work_queue import Intent
-from swarm.model.containers import is_one_off
-from swarm.model.tasks import SlotKey, is_desired_running
+from swarm.model.services.containers import is_one_off
+from swarm.model.services.tasks import SlotKey, is_desired_running
 from swarm.model.units import NS_PER_SECOND
 
 # A node that returns has this long to report which of its tasks have ended. Services' tasks are

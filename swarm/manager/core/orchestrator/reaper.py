@@ -9,8 +9,8 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, precondition, revision_id
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.manager.core.volumes.records import find_abandoned
-from swarm.model.restart import first_failure
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.restart import first_failure
+from swarm.model.services.tasks import is_desired_running, is_terminal
 
 # The history needs room for the latest failure and its replacement before anything else.
 _TASKS_OF_LAST_RESTART = 2

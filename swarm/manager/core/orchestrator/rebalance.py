@@ -19,15 +19,15 @@ from swarm.manager.core.scheduler.demand import Demand, spread_value
 from swarm.manager.core.scheduler.filters import has_room, is_eligible
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import StoreChange, StoreObject, View, precondition
-from swarm.model import restart
-from swarm.model.conditions import find_condition, is_blocked
-from swarm.model.containers import is_container
-from swarm.model.modes import replicas_of
-from swarm.model.networks import fixed_addresses_of, predefined_network_of
-from swarm.model.settings import REBALANCE
-from swarm.model.tasks import data_of, is_desired_running, slot_key
+from swarm.model.networks.networks import fixed_addresses_of, predefined_network_of
+from swarm.model.nodes.conditions import find_condition, is_blocked
+from swarm.model.services import restart
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.settings import REBALANCE
+from swarm.model.services.tasks import data_of, is_desired_running, slot_key
+from swarm.model.services.updates import in_progress, is_waiting, writes_data
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import in_progress, is_waiting, writes_data
 
 # This is longer than most reboots, so a node that keeps failing gets no tasks.
 REBALANCE_AFTER_NS = 120 * NS_PER_SECOND

@@ -19,9 +19,9 @@ from swarm.manager.core.orchestrator.update import last_update_task, updating_un
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
 from swarm.manager.core.volumes import records
-from swarm.model.containers import is_container, is_stopped
-from swarm.model.modes import replicas_of
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
+from swarm.model.services.containers import is_container, is_stopped
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:

@@ -15,10 +15,10 @@ from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down
 from swarm.model.limits import RUN_REASON_LENGTH_MAX
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_per_node, replicas_in
-from swarm.model.restart import should_restart
-from swarm.model.schedules import is_of_current_run, is_run_active
-from swarm.model.tasks import has_failed, is_desired_running, slot_key, task_name
+from swarm.model.services.modes import is_per_node, replicas_in
+from swarm.model.services.restart import should_restart
+from swarm.model.services.schedules import is_of_current_run, is_run_active
+from swarm.model.services.tasks import has_failed, is_desired_running, slot_key, task_name
 from swarm.model.units import ellipsis
 
 

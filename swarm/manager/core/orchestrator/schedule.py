@@ -13,12 +13,12 @@ from swarm.manager.core.orchestrator import runs
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import StoreChange, StoreObject, View
-from swarm.model.cron import latest_time_ns, next_time_ns
 from swarm.model.messages import copy_with
-from swarm.model.schedules import has_times, is_run_active, is_scheduled
-from swarm.model.settings import SCHEDULE_CATCH_UP, SCHEDULE_OVERLAP
-from swarm.model.tasks import is_desired_running, is_terminal
-from swarm.model.timers import Wakeups
+from swarm.model.services.schedules import has_times, is_run_active, is_scheduled
+from swarm.model.services.settings import SCHEDULE_CATCH_UP, SCHEDULE_OVERLAP
+from swarm.model.services.tasks import is_desired_running, is_terminal
+from swarm.model.time.cron import latest_time_ns, next_time_ns
+from swarm.model.time.timers import Wakeups
 from swarm.model.units import NS_PER_SECOND
 
 # A run that is only this late is on time, whatever its catch-up. An election takes about as long.

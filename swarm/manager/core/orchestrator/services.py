@@ -24,10 +24,10 @@ from swarm.manager.core.orchestrator.update import Progress, Rollouts, last_upda
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_per_node
-from swarm.model.schedules import acting_revision, is_idle
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
-from swarm.model.updates import in_progress, is_frozen, is_withheld, last_started
+from swarm.model.services.modes import is_job, is_per_node
+from swarm.model.services.schedules import acting_revision, is_idle
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.services.updates import in_progress, is_frozen, is_withheld, last_started
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:

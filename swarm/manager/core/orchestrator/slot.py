@@ -47,18 +47,18 @@ from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.explain import address_shortage
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import is_down
-from swarm.model import restart
-from swarm.model.containers import is_container
 from swarm.model.limits import time_after
-from swarm.model.tasks import (
+from swarm.model.services import restart
+from swarm.model.services.containers import is_container
+from swarm.model.services.tasks import (
     SlotKey,
     is_desired_running,
     is_terminal,
     is_yet_to_start,
     slot_key,
 )
+from swarm.model.services.updates import is_withheld
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_withheld
 
 # Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * NS_PER_SECOND

@@ -20,12 +20,12 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import precondition
-from swarm.model.containers import is_stopped
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job
-from swarm.model.schedules import acting_revision
-from swarm.model.tasks import SlotKey, is_desired_running, is_yet_to_start
-from swarm.model.updates import has_canary, in_progress, is_waiting, without_canary
+from swarm.model.services.containers import is_stopped
+from swarm.model.services.modes import is_job
+from swarm.model.services.schedules import acting_revision
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_yet_to_start
+from swarm.model.services.updates import has_canary, in_progress, is_waiting, without_canary
 
 # At most this many replicas are queued for update at once, even if parallelism is unlimited.
 BATCH_SLOTS_MAX = 500

@@ -18,11 +18,16 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.volumes.departures import find_switched_path
 from swarm.manager.core.volumes.single_writer import limit_rollback
-from swarm.model import defaults
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_ended_by_itself, has_failed, is_excused, task_name, why_ended
-from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import (
+from swarm.model.services import defaults
+from swarm.model.services.tasks import (
+    has_ended_by_itself,
+    has_failed,
+    is_excused,
+    task_name,
+    why_ended,
+)
+from swarm.model.services.updates import (
     UPDATING_MESSAGE,
     has_canary,
     in_progress,
@@ -31,6 +36,7 @@ from swarm.model.updates import (
     was_rolled_back,
     without_canary,
 )
+from swarm.model.units import NS_PER_SECOND
 
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
 _ONE_REPLICA_NOTE = ". The service keeps one replica, because two would write to the same data"

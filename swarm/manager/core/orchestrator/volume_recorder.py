@@ -16,11 +16,11 @@ from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_d
 from swarm.manager.core.store.kinds import by_key_digest
 from swarm.manager.core.volumes import anonymous, bind_sources, departures, records
 from swarm.manager.core.volumes.groups import group_of, mounted_by
-from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import stack_of
-from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.tasks import data_of, is_desired_running, is_terminal, slot_key
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import anonymous_name, is_anonymous_name, is_folder, writable_sources
 
 

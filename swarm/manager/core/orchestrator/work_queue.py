@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.manager.core.store import View
 from swarm.model.limits import time_after
-from swarm.model.tasks import SlotKey, slot_key
-from swarm.model.timers import Wakeups
+from swarm.model.services.tasks import SlotKey, slot_key
+from swarm.model.time.timers import Wakeups
 
 if TYPE_CHECKING:
     from swarm.manager.core.orchestrator.context import PassContext

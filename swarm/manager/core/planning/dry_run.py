@@ -11,13 +11,13 @@ from swarm import api
 from swarm.manager.core.consensus.raft import Role, Status
 from swarm.manager.core.leader.reconciler import Reconciler
 from swarm.manager.core.store import Ids, Store, StoreChange
-from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import PLANNED_CHANGES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job
-from swarm.model.tasks import is_terminal
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_job
+from swarm.model.services.tasks import is_terminal
+from swarm.model.services.updates import awaited_to_complete, in_progress
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import awaited_to_complete, in_progress
 
 _TERM = 1
 # A dry run is cut off after this many reconciler passes.

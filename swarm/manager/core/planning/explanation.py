@@ -41,13 +41,13 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.single_writer import warn_of_writers
 from swarm.manager.core.volumes.writers import find_stopping_writer
-from swarm.model import restart
-from swarm.model.autoscaling import describe_autoscaling, policy_of
-from swarm.model.conditions import conditions_of, describe_condition
-from swarm.model.health import Replica, ReplicaState, judge_replica
-from swarm.model.modes import desired_tasks, is_per_node
-from swarm.model.schedules import describe_schedule_status, is_idle, is_scheduled
-from swarm.model.tasks import (
+from swarm.model.nodes.conditions import conditions_of, describe_condition
+from swarm.model.services import restart
+from swarm.model.services.autoscaling import describe_autoscaling, policy_of
+from swarm.model.services.health import Replica, ReplicaState, judge_replica
+from swarm.model.services.modes import desired_tasks, is_per_node
+from swarm.model.services.schedules import describe_schedule_status, is_idle, is_scheduled
+from swarm.model.services.tasks import (
     data_of,
     group_by_slot,
     has_failed,
@@ -56,8 +56,8 @@ from swarm.model.tasks import (
     slot_key,
     task_name,
 )
+from swarm.model.services.updates import awaits_promotion, describe_canary
 from swarm.model.units import format_duration
-from swarm.model.updates import awaits_promotion, describe_canary
 
 _PLACED_MAX = 100
 _FAILING_MAX = 20

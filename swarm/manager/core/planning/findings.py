@@ -21,12 +21,12 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.coverage import judge_coverage
-from swarm.model.containers import is_container
-from swarm.model.modes import is_job, is_per_node
-from swarm.model.networks import fixed_addresses_of
-from swarm.model.reference import display_image
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS, DRILL, NO_BACKUP, SHARED_VOLUMES
-from swarm.model.tasks import data_of, is_desired_running
+from swarm.model.images.reference import display_image
+from swarm.model.networks.networks import fixed_addresses_of
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, is_per_node
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, DRILL, NO_BACKUP, SHARED_VOLUMES
+from swarm.model.services.tasks import data_of, is_desired_running
 from swarm.model.transfers import describe_backup
 from swarm.model.units import join_names
 from swarm.model.volumes import is_folder

@@ -30,8 +30,8 @@ from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.model.messages import copy_with
-from swarm.model.modes import replicas_of
-from swarm.model.updates import has_canary
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.updates import has_canary
 
 # A plan lists at most this many tasks. The rest are only counted.
 _LISTED_MAX = 5_000

@@ -16,14 +16,14 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests.rights import is_admin, stacks_named_by
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.model.cluster.users import action_of, describe_rights
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
-from swarm.model.modes import replicas_in
-from swarm.model.stacks import owns_stack
-from swarm.model.tasks import task_name
+from swarm.model.services.modes import replicas_in
+from swarm.model.services.tasks import task_name
+from swarm.model.stacks.stacks import owns_stack
 from swarm.model.transfers import kind_name
 from swarm.model.units import blank_unprintable
-from swarm.model.users import action_of, describe_rights
 from swarm.security.redaction import redact_tokens
 
 # The parts of these fields are named one by one.

@@ -18,7 +18,7 @@ from swarm.manager.core.scheduler.filters import has_room, why_unfit
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import records
-from swarm.model.tasks import slot_key
+from swarm.model.services.tasks import slot_key
 
 _IS_MANAGER = parse("node.role==manager")
 # Further services of a group are ignored, so that placing one task stays cheap.

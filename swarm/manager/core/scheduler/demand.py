@@ -10,12 +10,12 @@ from swarm.manager.core.allocator.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
 from swarm.manager.core.store import View
 from swarm.manager.core.store.image_names import find_image_of
-from swarm.model.architectures import go_architecture
+from swarm.model.containers.isolation import confines_nothing, find_container_need, runs_only_demo
 from swarm.model.docker.access import find_socket
-from swarm.model.host_access import missing_access, needed_access
-from swarm.model.isolation import confines_nothing, find_container_need, runs_only_demo
-from swarm.model.manifests import platforms_of_image
-from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
+from swarm.model.images.architectures import go_architecture
+from swarm.model.images.manifests import platforms_of_image
+from swarm.model.networks.networks import ingress_ports, overlay_networks_of, predefined_network_of
+from swarm.model.nodes.host_access import missing_access, needed_access
 from swarm.model.volumes import is_local_volume, writable_sources
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.

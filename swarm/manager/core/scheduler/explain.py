@@ -23,10 +23,10 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import has_backup
 from swarm.manager.core.volumes.groups import find_lead_writer, groups_of_stack, warn_of_replicas
-from swarm.model.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.docker.enum_names import PROTOCOL
-from swarm.model.stacks import stack_of
-from swarm.model.tasks import is_desired_running, slot_key
+from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
+from swarm.model.services.tasks import is_desired_running, slot_key
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import bytes_size, format_cpus, join_names
 
 _SUMMARIES = {

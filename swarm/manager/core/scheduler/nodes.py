@@ -21,12 +21,12 @@ from swarm.manager.core.scheduler.demand import (
 )
 from swarm.manager.core.store import View
 from swarm.manager.core.store.task_counts import add_count
-from swarm.model import defaults
-from swarm.model.conditions import find_condition, is_blocked
-from swarm.model.isolation import confines_nothing, runs_only_demo
-from swarm.model.networks import addresses_overlap
-from swarm.model.scale import Scale
-from swarm.model.tasks import has_failed
+from swarm.model.cluster.scale import Scale
+from swarm.model.containers.isolation import confines_nothing, runs_only_demo
+from swarm.model.networks.networks import addresses_overlap
+from swarm.model.nodes.conditions import find_condition, is_blocked
+from swarm.model.services import defaults
+from swarm.model.services.tasks import has_failed
 from swarm.model.units import NS_PER_SECOND
 
 # Only failures in this recent period count towards avoiding a node.

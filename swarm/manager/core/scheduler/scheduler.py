@@ -32,11 +32,11 @@ from swarm.manager.core.store import Draft, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.bind_sources import require_found_paths
-from swarm.model.containers import has_started, is_container, was_cancelled
+from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
-from swarm.model.placeholders import hostname_of_task
-from swarm.model.scale import Scale
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.services.containers import has_started, is_container, was_cancelled
+from swarm.model.services.placeholders import hostname_of_task
+from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
 
 ASSIGNED_MESSAGE = "scheduler assigned task to node"
 # A pass takes no further group once it has scored about this many nodes, which takes 20 ms.

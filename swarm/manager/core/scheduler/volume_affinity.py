@@ -34,9 +34,9 @@ from swarm.manager.core.store.kinds import by_abandonment
 from swarm.manager.core.volumes import anonymous, holds, marks, records
 from swarm.manager.core.volumes.policy import labelled_target, target_name_of
 from swarm.manager.core.volumes.writers import find_stopping_writer
-from swarm.model.autoscaling import most_replicas
-from swarm.model.modes import is_per_node
-from swarm.model.settings import MULTI_WRITER
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.transfers import held_node_ids
 from swarm.model.volumes import describe_volume, is_folder
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.manager.core.store.task_counts import add_count
-from swarm.model.networks import ip_of, span_of
-from swarm.model.tasks import is_terminal
+from swarm.model.networks.networks import ip_of, span_of
+from swarm.model.services.tasks import is_terminal
 
 
 def holds_addresses(task: api.Task) -> bool:

@@ -19,7 +19,7 @@ from swarm.model.limits import (
     TRANSFERS_MAX,
     VOLUME_DEFINITIONS_MAX,
 )
-from swarm.model.networks import fill_settings, parse_subnet
+from swarm.model.networks.networks import fill_settings, parse_subnet
 
 
 def capacity_of(store: Store, pool: Pool) -> int:

@@ -15,12 +15,12 @@ from swarm.manager.core.store.kinds import StoreObject
 from swarm.manager.core.store.prefixes import SortedIds
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model.limits import CHOSEN_PORTS, ROW_OVERHEAD_BYTES, SPEC_UNIT_BYTES
-from swarm.model.modes import is_job, is_per_node
-from swarm.model.networks import overlay_networks_of, parse_subnet
-from swarm.model.schedules import is_run_active
-from swarm.model.stacks import stack_of_annotations, stack_of_name
+from swarm.model.networks.networks import overlay_networks_of, parse_subnet
+from swarm.model.services.modes import is_job, is_per_node
+from swarm.model.services.schedules import is_run_active
+from swarm.model.services.updates import in_progress
+from swarm.model.stacks.stacks import stack_of_annotations, stack_of_name
 from swarm.model.traefik.labels import definitions_of
-from swarm.model.updates import in_progress
 
 SpecLookup = Callable[[str, int], api.ServiceSpec | None]
 

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.store.task_counts import add_count
-from swarm.model.autoscaling import most_replicas
-from swarm.model.containers import is_stopped
-from swarm.model.modes import replicas_of
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
-from swarm.model.updates import in_progress
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.containers import is_stopped
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.services.updates import in_progress
 
 
 @dataclass(slots=True)

@@ -27,7 +27,7 @@ from swarm.manager.core.store.kinds import (
 from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.task_index import is_delayed, is_to_reap, is_to_restart, is_unassigned
 from swarm.manager.core.store.view import View
-from swarm.model.tasks import SlotKey, slot_key, slot_key_of
+from swarm.model.services.tasks import SlotKey, slot_key, slot_key_of
 
 
 class Draft(View):

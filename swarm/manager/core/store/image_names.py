@@ -8,8 +8,8 @@ from ipaddress import ip_address
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_image, image_id_of
-from swarm.model.networks import registry_port
-from swarm.model.reference import InvalidReference, parse
+from swarm.model.images.reference import InvalidReference, parse
+from swarm.model.networks.networks import registry_port
 
 # A client that runs on a manager can also reach the registry through these hosts.
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1")

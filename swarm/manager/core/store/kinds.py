@@ -12,15 +12,15 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.calls.rejections import IMAGE_CONFLICT
 from swarm.model.docker.certificate_configs import is_certificate_config
+from swarm.model.images.reference import image_key
 from swarm.model.limits import REPORTED_IMAGES_MAX
-from swarm.model.networks import dns_names_of, parse_subnet
-from swarm.model.reference import image_key
-from swarm.model.rejections import IMAGE_CONFLICT
-from swarm.model.stacks import stack_of
-from swarm.model.tasks import slot_key_of
+from swarm.model.networks.networks import dns_names_of, parse_subnet
+from swarm.model.services.tasks import slot_key_of
+from swarm.model.services.updates import awaited_to_complete
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.traefik.labels import definitions_of, owner_of
-from swarm.model.updates import awaited_to_complete
 from swarm.model.volumes import is_local_volume
 
 StoreObject = (

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from swarm import api
 from swarm.manager.core.store.kinds import by_port
 from swarm.manager.core.store.view import View
-from swarm.model.networks import addresses_overlap
+from swarm.model.networks.networks import addresses_overlap
 
 PortKey = tuple[api.Protocol.ValueType, int]
 # Maps a publish mode and a port to the host IPs on which a service publishes the port.

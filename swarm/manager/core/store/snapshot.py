@@ -10,7 +10,7 @@ from swarm.manager.core.store.audit import StoredRecord
 from swarm.manager.core.store.kinds import KINDS, StoreObject
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.core.store.results import Remembered
-from swarm.model.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE
+from swarm.model.cluster.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE
 
 FORMAT = 1
 # Snapshots are split into chunks of a few hundred rows, as loading a chunk blocks the event loop.

@@ -27,8 +27,8 @@ from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.task_counts import TaskCount, TaskCounts
 from swarm.manager.core.store.task_index import TaskIndex
 from swarm.manager.core.store.view import View
-from swarm.model.schedules import is_run_active
-from swarm.model.tasks import SlotKey, slot_key_of
+from swarm.model.services.schedules import is_run_active
+from swarm.model.services.tasks import SlotKey, slot_key_of
 
 
 class Tables(View):

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.store.objects import is_down
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
 
 _Key = TypeVar("_Key")
 

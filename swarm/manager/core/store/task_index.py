@@ -8,7 +8,7 @@ from collections.abc import Callable, Hashable
 from typing import TypeVar
 
 from swarm import api
-from swarm.model.tasks import SlotKey, slot_key
+from swarm.model.services.tasks import SlotKey, slot_key
 
 _Key = TypeVar("_Key", bound=Hashable)
 

@@ -25,7 +25,7 @@ from swarm.manager.core.store.kinds import (
     by_used_object,
 )
 from swarm.manager.core.store.objects import hostname_of, revision_id
-from swarm.model.tasks import SlotKey
+from swarm.model.services.tasks import SlotKey
 
 
 class View(ABC):

@@ -22,7 +22,7 @@ from swarm.manager.core.volumes.groups import data_of_service
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.policy import is_reconfigured
 from swarm.manager.core.volumes.records import record_id
-from swarm.model.timers import Wakeups
+from swarm.model.time.timers import Wakeups
 from swarm.model.transfers import is_backup, is_running
 
 # Groups and cron expressions are slow to work out, and many backups are due at the same time.

@@ -15,10 +15,10 @@ from swarm.manager.core.volumes.coverage import is_current, policy_of_data
 from swarm.manager.core.volumes.groups import Group, find_lead_writer, group_of, groups_of_stack
 from swarm.manager.core.volumes.holds import find_transfers, transfers_of
 from swarm.manager.core.volumes.policy import default_target, is_excluded, policy_of, target_name_of
-from swarm.model.cron import next_time_ns, second_time_ns
 from swarm.model.limits import SET_PARTS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import stack_of
+from swarm.model.stacks.stacks import stack_of
+from swarm.model.time.cron import next_time_ns, second_time_ns
 from swarm.model.transfers import STATE_REPOSITORY, has_ended, is_backup
 from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 

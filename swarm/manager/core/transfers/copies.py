@@ -16,10 +16,10 @@ from swarm.manager.core.store.kinds import by_writer, by_writing_service
 from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import group_of, mounted_by
-from swarm.model.containers import is_container
-from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero
-from swarm.model.schedules import is_scheduled
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, is_per_node, is_scaled_to_zero
+from swarm.model.services.schedules import is_scheduled
+from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.volumes import writable_sources
 
 

@@ -21,7 +21,7 @@ from swarm.manager.core.volumes.groups import Group, find_mount, group_of, mount
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.manager.core.volumes.policy import target_name_of
 from swarm.model.docker.access import find_socket
-from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_backup, is_copy, is_in_place, is_running
 from swarm.model.volumes import bound_folder, is_folder, writable_sources
 

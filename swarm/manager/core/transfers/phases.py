@@ -21,7 +21,7 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import group_of
 from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
-from swarm.model.tasks import slot_key_of
+from swarm.model.services.tasks import slot_key_of
 from swarm.model.transfers import (
     describe_transfer,
     find_result,

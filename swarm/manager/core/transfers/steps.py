@@ -24,8 +24,8 @@ from swarm.manager.core.volumes.groups import (
     group_of,
 )
 from swarm.manager.core.volumes.policy import is_excluded, policy_of
-from swarm.model import settings
-from swarm.model.stacks import anonymous_volume_labels
+from swarm.model.services import settings
+from swarm.model.stacks.stacks import anonymous_volume_labels
 from swarm.model.transfers import find_result, gate_report_id, has_ended, is_copy
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import binds_folder

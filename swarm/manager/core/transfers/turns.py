@@ -14,7 +14,7 @@ from swarm.manager.core.store.kinds import by_involved_node, by_repository, by_s
 from swarm.manager.core.transfers.steps import collect_results
 from swarm.manager.core.volumes.groups import find_users
 from swarm.manager.core.volumes.holds import find_transfers
-from swarm.model.modes import is_job
+from swarm.model.services.modes import is_job
 from swarm.model.transfers import describe_transfer, has_ended, is_backup, is_running, used_node_ids
 
 # A node works for this many sets at a time, and a manager opens this many repositories. Backups

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_owner, by_volume_name
-from swarm.model.containers import is_container
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_per_node
-from swarm.model.stacks import stack_of, stack_of_annotations
-from swarm.model.tasks import slot_key_of
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, is_per_node
+from swarm.model.services.tasks import slot_key_of
+from swarm.model.stacks.stacks import stack_of, stack_of_annotations
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import (
     belongs_at,

@@ -8,7 +8,7 @@ if they lack such a path. The first tasks start before anything is known, so a d
 from swarm import api
 from swarm.manager.core.store import Draft, View
 from swarm.model.messages import copy_with
-from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.volumes import creatable_sources
 
 

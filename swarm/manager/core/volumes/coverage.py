@@ -19,9 +19,9 @@ from swarm.manager.core.volumes.groups import (
     group_of,
 )
 from swarm.manager.core.volumes.policy import Policy, default_target, is_excluded, policy_of
-from swarm.model.cron import second_time_ns
-from swarm.model.settings import BACKUP, NO_BACKUP
-from swarm.model.stacks import stack_of
+from swarm.model.services.settings import BACKUP, NO_BACKUP
+from swarm.model.stacks.stacks import stack_of
+from swarm.model.time.cron import second_time_ns
 from swarm.model.transfers import describe_backup
 from swarm.model.units import NS_PER_HOUR
 

@@ -13,7 +13,7 @@ from swarm.manager.core.store import Draft, View
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.volumes import anonymous, records
 from swarm.model.messages import copy_with
-from swarm.model.tasks import data_of, is_desired_running, slot_key
+from swarm.model.services.tasks import data_of, is_desired_running, slot_key
 from swarm.model.volumes import clean_path
 
 

@@ -15,12 +15,12 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_mounted_volume, by_writing_service
 from swarm.manager.core.volumes import anonymous, policy, records
-from swarm.model.autoscaling import most_replicas
-from swarm.model.modes import is_job, is_per_node
-from swarm.model.project_files import PATH_LABEL
-from swarm.model.settings import SHARED_VOLUMES
-from swarm.model.stacks import stack_of
-from swarm.model.tasks import data_of, is_terminal
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_job, is_per_node
+from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.services.tasks import data_of, is_terminal
+from swarm.model.stacks.project_files import PATH_LABEL
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import is_folder, is_local_volume
 
 

@@ -12,7 +12,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_transferred_volume
 from swarm.manager.core.volumes import records
-from swarm.model.tasks import data_of
+from swarm.model.services.tasks import data_of
 from swarm.model.transfers import held_node_ids, is_in_place, used_node_ids
 from swarm.model.volumes import is_folder
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
-from swarm.model.settings import (
+from swarm.model.services.settings import (
     BACKUP,
     BACKUP_FOLDERS,
     BACKUP_KEEP,

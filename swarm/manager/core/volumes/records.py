@@ -22,12 +22,12 @@ from swarm.manager.core.volumes import anonymous
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.model.limits import VOLUME_WRITERS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_per_node
-from swarm.model.placeholders import placeholder_values
-from swarm.model.project_files import PATH_LABEL
-from swarm.model.settings import SHARED_VOLUMES
-from swarm.model.stacks import stack_of
-from swarm.model.tasks import data_of, is_desired_running, is_terminal
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.placeholders import placeholder_values
+from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.services.tasks import data_of, is_desired_running, is_terminal
+from swarm.model.stacks.project_files import PATH_LABEL
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import clean_path, is_local_volume, mounts_inside, writable_sources
 
 # The search for a group ends here, so that placing one task stays cheap.

@@ -12,10 +12,10 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.model.autoscaling import most_replicas, with_one_replica
-from swarm.model.containers import is_container
-from swarm.model.modes import is_job, is_scaled_to_zero
-from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
+from swarm.model.services.autoscaling import most_replicas, with_one_replica
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import is_job, is_scaled_to_zero
+from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.volumes import is_local_volume, writable_sources
 
 SHARING_HINT = f"If the program can share its files, add the label {MULTI_WRITER.label}=true."

@@ -10,8 +10,8 @@ from collections.abc import Collection
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.model.settings import MULTI_WRITER
-from swarm.model.tasks import is_desired_running, is_terminal, slot_key
+from swarm.model.services.settings import MULTI_WRITER
+from swarm.model.services.tasks import is_desired_running, is_terminal, slot_key
 
 
 def find_stopping_writer(

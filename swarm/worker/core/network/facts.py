@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterator, Set
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks import LOCAL_SUBNET, SPARE_LOCAL_SUBNET
+from swarm.model.networks.networks import LOCAL_SUBNET, SPARE_LOCAL_SUBNET
 
 UPLINK = "up"  # This device connects the router's namespace to the host.
 UPLINK_PREFIX = "swarm"  # The host's end of that device has this prefix and a number.

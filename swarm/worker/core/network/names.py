@@ -12,9 +12,9 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.containers import compose_container_name, resolves_to_itself
-from swarm.model.networks import ip_of, name_key, split_link
-from swarm.model.stacks import project_of
+from swarm.model.networks.networks import ip_of, name_key, split_link
+from swarm.model.services.containers import compose_container_name, resolves_to_itself
+from swarm.model.stacks.stacks import project_of
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
 from swarm.worker.core.network.routes import Link, RouteChanges, RouteRows, TaskRoute
 from swarm.worker.core.network.subsets import TaskIndex

@@ -8,8 +8,8 @@ from itertools import chain, islice
 from typing import NamedTuple, TypeVar
 
 from swarm import api
-from swarm.model.networks import ip_of
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
+from swarm.model.networks.networks import ip_of
 from swarm.worker.core.network.facts import LOCAL_NETWORK, Fact, identify_fact, strip_prefix
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.routes import RouteChanges, TaskRoute, update_rows

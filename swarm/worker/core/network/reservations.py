@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks import format_host_port
+from swarm.model.networks.networks import format_host_port
 
 # The router takes a port's traffic once the port has been free for this long.
 ROUTE_AFTER_S = 5.0

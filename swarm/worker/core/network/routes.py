@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from swarm import api
-from swarm.model.networks import ip_of
+from swarm.model.networks.networks import ip_of
 
 _Row = TypeVar("_Row")
 

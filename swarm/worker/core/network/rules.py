@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
-from swarm.model.networks import wireguard_port
+from swarm.model.networks.networks import wireguard_port
 from swarm.worker.core.network.facts import (
     LINK_PREFIX,
     OUTSIDE_MARK,

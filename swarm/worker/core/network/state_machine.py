@@ -13,15 +13,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks import (
+from swarm.model.cluster.scale import Scale
+from swarm.model.networks.networks import (
     FAULTY_FALLBACKS,
     describe_overlaps,
     has_networks,
     ip_of,
     predefined_network_of,
 )
-from swarm.model.scale import Scale
-from swarm.model.timers import Wakeups
+from swarm.model.time.timers import Wakeups
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import Element, link_device, overlay_mtu

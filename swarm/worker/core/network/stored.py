@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.model.messages import copy_with
-from swarm.model.networks import LOCAL_SUBNET, SPARE_LOCAL_SUBNET, find_overlap
+from swarm.model.networks.networks import LOCAL_SUBNET, SPARE_LOCAL_SUBNET, find_overlap
 from swarm.worker.core.events import Row
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import LOCAL_NETWORK

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks import has_networks, ip_of, parse_subnet, wireguard_port
-from swarm.model.ports import format_port_range
+from swarm.model.networks.networks import has_networks, ip_of, parse_subnet, wireguard_port
+from swarm.model.networks.ports import format_port_range
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
     Chain,

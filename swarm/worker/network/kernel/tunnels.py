@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarm import api
-from swarm.model.networks import wireguard_port
+from swarm.model.networks.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import ENCRYPTED_VXLAN, LAN, VXLAN
 from swarm.worker.core.network.rules import ENCRYPTED_VXLAN_PORT

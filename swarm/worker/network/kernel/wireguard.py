@@ -13,7 +13,7 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from swarm.model.networks import join_host_port
+from swarm.model.networks.networks import join_host_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import WIREGUARD, Peer
 from swarm.worker.network.kernel.names import RouterNames

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.model.architectures import go_architecture
+from swarm.model.images.architectures import go_architecture
 
 
 @dataclass(frozen=True, slots=True)

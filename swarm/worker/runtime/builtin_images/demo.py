@@ -13,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from swarm.model.reference import DEMO_NAME
+from swarm.model.images.reference import DEMO_NAME
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import Images, RuntimeFailed
 

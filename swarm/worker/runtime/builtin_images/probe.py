@@ -8,7 +8,7 @@ import struct
 from pathlib import Path
 
 from swarm import api
-from swarm.model.networks import HOST, NONE
+from swarm.model.networks.networks import HOST, NONE
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, TaskRun

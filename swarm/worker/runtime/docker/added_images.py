@@ -10,7 +10,7 @@ from pathlib import Path
 
 from aiodocker import Docker, DockerError
 
-from swarm.model.reference import short_name
+from swarm.model.images.reference import short_name
 from swarm.worker.runtime.port import LocalImage
 
 _PULLED = "pulled"

@@ -7,12 +7,12 @@ from copy import deepcopy
 from typing import Any
 
 from swarm import api
-from swarm.model import defaults
-from swarm.model.devices import is_cdi_name
+from swarm.model.containers.devices import is_cdi_name
+from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker.codec import to_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS, rename_keys
-from swarm.model.networks import HOST
-from swarm.model.security_options import format_security_options
+from swarm.model.networks.networks import HOST
+from swarm.model.services import defaults
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import format_tmpfs_options, is_named_volume
 from swarm.worker.runtime.oom_score import oom_score_of

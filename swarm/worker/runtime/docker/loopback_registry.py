@@ -22,8 +22,8 @@ from swarm.host.sockets.http_server import serve_http, trust_client
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import COPY_BYTES, ImageDamaged, Layout, StoredImage
 from swarm.images.room import check_more
+from swarm.model.images.login import Login
 from swarm.model.limits import HTTP_FROM_STRANGERS
-from swarm.model.login import Login
 from swarm.worker.images.store import ImageStore
 from swarm.worker.network.kernel.namespace import Namespace
 

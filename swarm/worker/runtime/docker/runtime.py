@@ -22,7 +22,7 @@ from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.docker.versions import PLATFORM_NAME
-from swarm.model.reference import is_demo
+from swarm.model.images.reference import is_demo
 from swarm.model.volumes import clean_path, writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS, count_health_check
 from swarm.worker.runtime import port

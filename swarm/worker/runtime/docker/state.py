@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from swarm.model.networks import HOST
+from swarm.model.networks.networks import HOST
 from swarm.worker.runtime.docker.container_config import ADDRESS_LABEL, PORTS_LABEL
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.monitored.healthcheck import DEFAULT_RETRIES

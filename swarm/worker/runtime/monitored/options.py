@@ -7,8 +7,8 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 
 from swarm import api
-from swarm.model.defaults import LOG_BYTES_MAX, LOG_FILES_MAX
-from swarm.model.signals import signal_number
+from swarm.model.containers.signals import signal_number
+from swarm.model.services.defaults import LOG_BYTES_MAX, LOG_FILES_MAX
 from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
-from swarm.model.networks import HOST_GATEWAY
+from swarm.model.networks.networks import HOST_GATEWAY
 from swarm.model.volumes import clean_path
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.measured import is_unified

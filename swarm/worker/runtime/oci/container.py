@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
-from swarm.model.host_access import DEFAULT_CAPABILITIES
+from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
 from swarm.model.volumes import format_tmpfs_options
 from swarm.worker.runtime.mounts import is_in_dev
 from swarm.worker.runtime.oci import seccomp

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
-from swarm.model.devices import ALL_DEVICES, is_cdi_name
+from swarm.model.containers.devices import ALL_DEVICES, is_cdi_name
 from swarm.worker.runtime.port import RuntimeRefused
 
 # If two files describe the same device, the file in the later folder wins.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.model.networks import HOST
+from swarm.model.networks.networks import HOST
 from swarm.worker.runtime.namespaces import TaskNamespaces
 from swarm.worker.runtime.oci.container import capabilities_of
 from swarm.worker.runtime.port import LOOPBACK, Identity, TaskLinks, TaskRun

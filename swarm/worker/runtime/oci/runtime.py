@@ -18,8 +18,8 @@ from swarm.host.uninterrupted import uninterrupted
 from swarm.images.layout import Layout, StoredImage
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import ApiError
+from swarm.model.images.reference import is_demo
 from swarm.model.limits import CONTAINER_START_S_MAX
-from swarm.model.reference import is_demo
 from swarm.model.volumes import writable_sources
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image

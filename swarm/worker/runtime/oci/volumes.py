@@ -17,8 +17,8 @@ from swarm import api
 from swarm.host.disk import make_folder, write_durably
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.images.layout import replace_file
+from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.messages import copy_with
-from swarm.model.rejections import volume_in_use_message
 from swarm.model.volumes import is_named_volume
 from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME

@@ -9,8 +9,8 @@ from __future__ import annotations
 from copy import deepcopy
 from dataclasses import replace
 
-from swarm.model.isolation import find_foreign_code
-from swarm.model.runtimes import DEMO_RUNTIME, needs_containers_message
+from swarm.model.containers.isolation import find_foreign_code
+from swarm.model.nodes.runtimes import DEMO_RUNTIME, needs_containers_message
 from swarm.worker.runtime.port import (
     Capabilities,
     Contents,

@@ -25,11 +25,11 @@ from typing import Any, NamedTuple, Self, TypedDict
 
 from swarm import api
 from swarm.host.priority import choose_oom_score
-from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
-from swarm.model.isolation import find_isolation_setting
-from swarm.model.networks import NONE
-from swarm.model.reference import is_demo
-from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.containers.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
+from swarm.model.containers.isolation import find_isolation_setting
+from swarm.model.images.reference import is_demo
+from swarm.model.networks.networks import NONE
+from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.worker.runtime.builtin_images.probe import run_probe
 from swarm.worker.runtime.measured import measure_processes
 from swarm.worker.runtime.monitored.contents import LocalContents

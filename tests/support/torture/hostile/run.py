@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarm import api
-from swarm.model.networks import JOIN_PORT
+from swarm.model.networks.networks import JOIN_PORT
 from swarm.node.errors import JoinError
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import KeyPair, create_request

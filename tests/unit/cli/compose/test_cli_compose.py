@@ -13,7 +13,7 @@ from swarm.cli.compose import down as compose_down
 from swarm.cli.framework.errors import CliError
 from swarm.client import SwarmError
 from swarm.client.operations.stacks import keep_images, locate_errors, read_project, read_stack
-from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
+from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_LABEL
 
 SHOP = """\
 name: shop

@@ -21,9 +21,9 @@ from swarm.client.endpoints import parse_endpoints
 from swarm.client.operations import volumes as volume_operations
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.names import natural_key
-from swarm.model.containers import Container
 from swarm.model.docker.mounts import parse_tmpfs
-from swarm.model.stacks import RUN_LABEL, SERVICE_LABEL
+from swarm.model.services.containers import Container
+from swarm.model.stacks.stacks import RUN_LABEL, SERVICE_LABEL
 from tests.support.waiting import WAIT_S
 
 FLAGS = {

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.model.stacks import RUN_LABEL, STACK_LABEL
+from swarm.model.stacks.stacks import RUN_LABEL, STACK_LABEL
 
 BASH = """
 eval "$(swarmctl completion bash)"

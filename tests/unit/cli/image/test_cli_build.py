@@ -11,7 +11,7 @@ from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations.builds import build_image
 from swarm.client.registry_logins import RegistryLogins
-from swarm.model.login import Login
+from swarm.model.images.login import Login
 
 
 class Node:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from swarm import api
-from swarm.model.defaults import with_defaults
+from swarm.model.services.defaults import with_defaults
 
 
 def spec(replicas: int = 1) -> api.ServiceSpec:

@@ -31,7 +31,7 @@ from swarm.cli.service.values import (
 from swarm.client import SwarmError
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.service import ports_to_json, service_spec_to_json
-from swarm.model.ports import address_of, format_ports
+from swarm.model.networks.ports import address_of, format_ports
 from swarm.model.traefik.short_form import read_domains
 from tests.support.paths import ROOT
 

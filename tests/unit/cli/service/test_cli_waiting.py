@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.client.operations.progress import Convergence, progress_of
-from swarm.model.health import Criteria
+from swarm.model.services.health import Criteria
 
 RUNNING = api.TASK_STATE_RUNNING
 SHUTDOWN = api.TASK_STATE_SHUTDOWN

@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.filters import FILTERS, matcher
-from swarm.model.containers import Container, new_container_spec
+from swarm.model.services.containers import Container, new_container_spec
 
 
 def passes(noun: str, item: object, **filters: list[str]) -> bool:

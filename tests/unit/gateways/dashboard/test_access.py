@@ -16,7 +16,7 @@ from swarm.gateways.dashboard.access import (
     check_encrypted,
     check_host,
 )
-from swarm.model.acting import Visitor
+from swarm.model.calls.acting import Visitor
 
 PROXIES = [ip_network("10.0.0.0/24")]
 

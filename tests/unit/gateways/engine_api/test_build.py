@@ -12,7 +12,7 @@ from swarm import api
 from swarm.gateways.engine_api.build import ROUTES
 from swarm.gateways.engine_api.protocol import Request
 from swarm.model.docker.json_values import ApiError
-from swarm.model.login import Login
+from swarm.model.images.login import Login
 
 DIGEST = "sha256:" + "a" * 64
 

@@ -15,7 +15,7 @@ from swarm.manager.agents import Agents, UsageReports
 from swarm.manager.api.usage import UsageMethods
 from swarm.manager.core.requests import rights
 from swarm.model.limits import USAGE_NODES_PER_CALL_MAX, USAGE_REPORTS_MAX
-from swarm.model.usage import USAGE_POINTS
+from swarm.model.nodes.usage import USAGE_POINTS
 
 
 class UsageManager:

@@ -13,7 +13,7 @@ from swarm.manager.core.quarantine import REASON_CHARS_MAX, Failure
 from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.scheduler.scheduler import Scheduler
-from swarm.model import restart
+from swarm.model.services import restart
 
 GOOD = ("web", "api", "db")
 

@@ -7,7 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 
 from swarm import api
 from swarm.manager.core.orchestrator import context, replicated
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 
 NAMES = st.sampled_from(["x", "y"])
 NODE_NAMES = "abcd"

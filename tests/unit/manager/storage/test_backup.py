@@ -14,7 +14,7 @@ from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.storage import backup
 from swarm.manager.storage.backup import BackupError, BackupReader, BackupWriter, check_passphrase
-from swarm.model.features import FEATURE_LEVEL_MIN
+from swarm.model.cluster.features import FEATURE_LEVEL_MIN
 
 PASSPHRASE = "correct horse battery"
 

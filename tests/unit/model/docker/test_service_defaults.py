@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.model.defaults import with_defaults
 from swarm.model.docker.service import service_spec_from_json, service_spec_to_json
 from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
+from swarm.model.services.defaults import with_defaults
 
 FIVE_SECONDS = 5_000_000_000
 UPDATE = {"Parallelism": 1, "FailureAction": "pause", "MaxFailureRatio": 0, "Order": "stop-first"}

@@ -1,8 +1,8 @@
 """Tests for what a node removes from a full disk, and for how it attributes the used space."""
 
 from swarm import api
-from swarm.model.containers import new_container_spec
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.services.containers import new_container_spec
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.worker.core import cleanup, disk_items, effects, events
 from swarm.worker.runtime.port import LocalImage, TaskSpace
 

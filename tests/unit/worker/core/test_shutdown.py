@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.model.containers import new_container_spec
+from swarm.model.services.containers import new_container_spec
 from swarm.worker.core import effects, events
 
 

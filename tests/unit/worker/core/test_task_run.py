@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
-from swarm.model.defaults import stop_grace_s
-from swarm.model.tasks import container_name_of
+from swarm.model.services.defaults import stop_grace_s
+from swarm.model.services.tasks import container_name_of
 from swarm.worker.core.run import (
     NodeFacts,
     published_ports,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
-from swarm.model.containers import new_container_spec
 from swarm.model.limits import VOLUME_TARGET_MAX
+from swarm.model.services.containers import new_container_spec
 from swarm.worker.core import effects, events
 from swarm.worker.runtime.port import HealthStatus, Started
 

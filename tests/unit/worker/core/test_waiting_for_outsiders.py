@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
-from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
+from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.model.settings import MULTI_WRITER
+from swarm.model.services.settings import MULTI_WRITER
 from swarm.worker.core import effects, events
 
 INSTALL = api.VolumeStep(id="i", transfer_id="t", volumes=["old"], install=api.InstallStep())

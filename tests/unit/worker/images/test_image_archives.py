@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from swarm.images.layout import ImageDamaged, Layout
+from swarm.model.images.manifests import INDEX_TYPES
 from swarm.model.limits import REPORTED_IMAGES_MAX
-from swarm.model.manifests import INDEX_TYPES
 from swarm.worker.api.image_peers import piece_to_send
 from swarm.worker.images.archive import load_archive, name_loaded, save_archives
 from swarm.worker.images.store import ImageStore

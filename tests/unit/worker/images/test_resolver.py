@@ -12,7 +12,7 @@ import pytest
 from swarm import api
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.registry_client import RegistryError, check_login
-from swarm.model.login import Login
+from swarm.model.images.login import Login
 from swarm.security.certificates import create_root
 from swarm.worker.images import resolver
 from swarm.worker.images.resolver import Resolver

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from swarm import api
 from swarm.model import limits
-from swarm.model.stacks import COMPOSE_LABEL, STACK_LABEL
+from swarm.model.stacks.stacks import COMPOSE_LABEL, STACK_LABEL
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.network.names import Asker, NameTable
 from swarm.worker.network import dns_messages, dns_upstreams

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
 from swarm.worker.network.ingress import (
     SUSPECT_S,
     IngressTable,

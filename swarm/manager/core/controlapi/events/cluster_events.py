@@ -7,14 +7,19 @@ from collections.abc import Collection, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.controlapi.events.container_events import container_events
 from swarm.manager.core.store import StoreChange, View, noun_of
-from swarm.model.autoscaling import describe_autoscaling
-from swarm.model.conditions import is_blocked, list_kinds
-from swarm.model.containers import is_container
-from swarm.model.modes import replicas_of
-from swarm.model.schedules import describe_left_out, describe_run, is_scheduled, state_name
-from swarm.model.tasks import task_name
+from swarm.model.nodes.conditions import is_blocked, list_kinds
+from swarm.model.services.autoscaling import describe_autoscaling
+from swarm.model.services.containers import is_container
+from swarm.model.services.modes import replicas_of
+from swarm.model.services.schedules import describe_left_out, describe_run, is_scheduled, state_name
+from swarm.model.services.tasks import task_name
+from swarm.model.services.updates import (
+    describe_canary,
+    has_canary,
+    is_canary_waiting,
+    was_rolled_back,
+)
 from swarm.model.transfers import has_ended, kind_name
-from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
 
 # Only these task states produce an event. The others are too brief to interest users.
 _TASK_STATES = (

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
-from swarm.model.containers import Container, has_started, is_container
-from swarm.model.tasks import is_terminal
+from swarm.model.services.containers import Container, has_started, is_container
+from swarm.model.services.tasks import is_terminal
 from swarm.model.volumes import is_named_volume
 
 # Returns the spec of a service's revision, or None if it is no longer known.

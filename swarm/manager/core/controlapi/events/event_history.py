@@ -13,7 +13,7 @@ from swarm import api
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.messages import copy_with
-from swarm.model.times import fixed_nano
+from swarm.model.time.times import fixed_nano
 
 # Tasks have this many entries, and all other objects together have as many. Each takes 1 KiB.
 ENTRIES_MAX = 10_000

@@ -33,10 +33,10 @@ from swarm.manager.core.requests.rights.transactions import (
 from swarm.manager.core.store import StoreObject, View, noun_of
 from swarm.manager.core.store.image_names import is_own, without_address
 from swarm.manager.core.volumes.records import get_record
-from swarm.model.isolation import confines_nothing
-from swarm.model.reference import scope_build_digest
-from swarm.model.stacks import owns_stack, stack_of_annotations
-from swarm.model.users import action_of, role_name
+from swarm.model.cluster.users import action_of, role_name
+from swarm.model.containers.isolation import confines_nothing
+from swarm.model.images.reference import scope_build_digest
+from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 from swarm.model.volumes import describe_volume
 
 _METHODS_BY_ROLE = {

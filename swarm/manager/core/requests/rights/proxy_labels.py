@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
 from swarm.manager.core.requests.rights.refusals import REMOVE_IT, Excess, ask_for
 from swarm.manager.core.store.kinds import by_granted_domain
-from swarm.model.stacks import owns_stack
+from swarm.model.stacks.stacks import owns_stack
 from swarm.model.traefik.domains import is_domain
 from swarm.model.traefik.labels import (
     MIDDLEWARE,

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.errors import Refused
-from swarm.model.stacks import owns_stack
+from swarm.model.stacks.stacks import owns_stack
 
 ASK_ADMIN = "Ask an admin to do it."
 REMOVE_IT = "Remove it, or ask an admin to deploy this."

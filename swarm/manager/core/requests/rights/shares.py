@@ -13,7 +13,7 @@ from swarm.manager.core.store import Store, revision_id
 from swarm.manager.core.store.capacity import capacity_of
 from swarm.manager.core.store.claims import Pool, Resource, claim_of_row, claim_of_service
 from swarm.manager.core.store.kinds import by_certificate
-from swarm.model.stacks import owns_stack
+from swarm.model.stacks.stacks import owns_stack
 
 
 def check_shares(store: Store, user: api.User, transaction: api.Transaction) -> None:

@@ -15,11 +15,11 @@ from swarm import api
 from swarm.manager.core.controlapi.ownership import stack_of_row, stack_of_service_name
 from swarm.manager.core.requests.rights.refusals import REMOVE_IT, Excess, ask_for, describe_foreign
 from swarm.manager.core.store import StoreObject, View
+from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import certificate_configs
-from swarm.model.host_access import DEFAULT_CAPABILITIES
-from swarm.model.networks import HOST, NONE
-from swarm.model.security_options import format_security_options
-from swarm.model.stacks import (
+from swarm.model.networks.networks import HOST, NONE
+from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
+from swarm.model.stacks.stacks import (
     ANONYMOUS_LABEL,
     PROJECT_LABEL,
     SLOT_LABEL,

@@ -31,11 +31,11 @@ from swarm.manager.core.store.image_names import without_address
 from swarm.manager.core.store.kinds import by_image
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.volumes.groups import group_of
+from swarm.model.images.reference import image_key
 from swarm.model.messages import copy_with
-from swarm.model.reference import image_key
-from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
-from swarm.model.stacks import owns_stack, stack_of_annotations, stack_of_name
-from swarm.model.tasks import is_terminal
+from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
+from swarm.model.services.tasks import is_terminal
+from swarm.model.stacks.stacks import owns_stack, stack_of_annotations, stack_of_name
 from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
 

@@ -19,8 +19,8 @@ from swarm.manager.core.controlapi.ownership import (
 from swarm.manager.core.store import View
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 from swarm.model.messages import copy_with
-from swarm.model.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
-from swarm.model.stacks import owns_stack, stack_of_annotations
+from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
+from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 
 # The work pauses after this many items of a list, which take a few milliseconds.
 _ITEMS_PER_TURN = 100

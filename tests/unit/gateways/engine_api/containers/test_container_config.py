@@ -4,13 +4,13 @@ import pytest
 
 from swarm import api
 from swarm.gateways.engine_api.containers.config import container_spec_from_json
-from swarm.model.containers import Container
 from swarm.model.docker.container import container_to_json
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 from swarm.model.docker.public_fields import FIELDS_BY_PATH, select_fields
 from swarm.model.docker.service import service_to_json
-from swarm.model.stacks import ANONYMOUS_LABEL
+from swarm.model.services.containers import Container
+from swarm.model.stacks.stacks import ANONYMOUS_LABEL
 
 
 def spec_of(**host: object) -> api.ServiceSpec:

@@ -10,8 +10,8 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
-from swarm.model.networks import ip_of
-from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
+from swarm.model.networks.networks import ip_of
+from swarm.model.stacks.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
 from tests.support.cores.routed_cluster import (
     DNSRR,
     PUBLISHED,

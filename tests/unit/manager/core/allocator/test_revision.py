@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi import service
 from swarm.manager.core.store.retention import KEPT_REVISIONS
 from swarm.model.messages import copy_with
-from swarm.model.updates import has_canary, is_canary_waiting, is_paused
+from swarm.model.services.updates import has_canary, is_canary_waiting, is_paused
 from tests.support.cores.releases import CanaryCluster, spec, web
 
 

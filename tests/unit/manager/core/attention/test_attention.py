@@ -9,8 +9,8 @@ from swarm.manager.core.attention.outbox import Message, Outbox
 from swarm.manager.core.attention.problems import DRILL
 from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.planning.explanation import explain
-from swarm.model.containers import new_container_spec
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.services.containers import new_container_spec
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 DAY = 24 * 3600 * SECOND

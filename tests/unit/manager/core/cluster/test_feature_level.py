@@ -7,7 +7,7 @@ from swarm.manager.core.attention.problems import problems_of_cluster
 from swarm.manager.core.controlapi import node, objects
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import snapshot
-from swarm.model.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.messages import copy_with
 from tests.support.cores.data_cluster import DataCluster
 

@@ -14,10 +14,10 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.store.objects import replacement_of
+from swarm.model.cluster.roots import is_rotating, root_id_of, trusted_root_ids, trusted_roots
 from swarm.model.docker.cluster import cluster_to_json
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.roots import is_rotating, root_id_of, trusted_root_ids, trusted_roots
 from tests.support.cores.small_cluster import SmallCluster
 
 MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER

@@ -7,7 +7,7 @@ from swarm.manager.core.controlapi import backup_targets, series
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import BACKUP_TARGETS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
 from swarm.model.transfers import STATE_REPOSITORY
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.placement import labelled

@@ -4,8 +4,8 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import service
-from swarm.model.project_files import sent_file_name
-from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
+from swarm.model.services.settings import BACKUP, BACKUP_SCHEDULE
+from swarm.model.stacks.project_files import sent_file_name
 from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
 from tests.support.cores.placement import have, labelled
 from tests.support.cores.transfers import add_target

@@ -12,9 +12,9 @@ from swarm.manager.core.controlapi import images, objects, service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.store.objects import wrap
+from swarm.model.images.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
-from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
-from swarm.model.runtimes import PROCESS_RUNTIME
+from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from tests.support.cores.store import commit, try_commit
 
 A, B = "sha256:" + "a" * 64, "sha256:" + "b" * 64

@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.service import find_warnings_of_all
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.small_cluster import SmallCluster
 

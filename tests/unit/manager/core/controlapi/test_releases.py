@@ -15,9 +15,9 @@ from swarm.manager.core.controlapi import (
 from swarm.manager.core.controlapi.networks import remove as remove_network
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.retention import KEPT_REVISIONS
-from swarm.model.login import Login
+from swarm.model.images.login import Login
 from swarm.model.messages import copy_with
-from swarm.model.stacks import ONE_OFF_OF_LABEL
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
 from tests.support.cores.releases import (
     FAILED,
     SUCCEEDED,

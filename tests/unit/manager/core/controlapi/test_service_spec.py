@@ -8,9 +8,9 @@ from google.protobuf.text_format import Parse
 from swarm import api
 from swarm.manager.core.controlapi.service_spec import check, warnings_about
 from swarm.manager.core.errors import InvalidRequest
-from swarm.model.containers import new_container_spec
-from swarm.model.defaults import with_defaults
-from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, CANARY_PROMOTE_AFTER
+from swarm.model.services.containers import new_container_spec
+from swarm.model.services.defaults import with_defaults
+from swarm.model.services.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, CANARY_PROMOTE_AFTER
 from swarm.model.traefik.short_form import add_domains
 
 AUTOSCALED = {AUTOSCALE_CPU.label: "0.5", AUTOSCALE_MAX.label: "3"}

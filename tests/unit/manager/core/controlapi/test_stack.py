@@ -12,7 +12,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import RandomIds, Store, redacted
 from swarm.model.messages import copy_with
-from swarm.model.project_files import sent_file_name
+from swarm.model.stacks.project_files import sent_file_name
 from tests.support.cores.store import commit, try_commit
 
 

@@ -11,7 +11,7 @@ from swarm.manager.core.controlapi.volume_choices import full_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds
 from swarm.model.messages import copy_with
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.placement import labelled, lose
 from tests.support.cores.transfers import RESTORE, add_target, backup_status, store_with_targets

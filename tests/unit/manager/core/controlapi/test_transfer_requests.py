@@ -7,8 +7,8 @@ from swarm.manager.core.controlapi import transfers
 from swarm.manager.core.controlapi.volume_choices import full_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
+from swarm.model.stacks.stacks import RUN_LABEL
 from tests.support.cores.data_cluster import db
 from tests.support.cores.placement import labelled
 from tests.support.cores.transfers import (

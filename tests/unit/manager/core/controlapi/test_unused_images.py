@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.controlapi import images
 from swarm.manager.core.controlapi.unused_images import NEW_IMAGE_NS, describe_item, release
 from swarm.manager.core.store import Store
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.store import create_rows
 
 A = "sha256:" + "a" * 64

@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import objects, users
 from swarm.manager.core.errors import InvalidRequest
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_HOUR
 from tests.support.cores.small_cluster import SmallCluster
 

@@ -12,8 +12,8 @@ from swarm.manager.core.controlapi.network_diagnosis import list_conflicts
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds
 from swarm.model.messages import copy_with
-from swarm.model.networks import fill_settings
-from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
+from swarm.model.networks.networks import fill_settings
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 from tests.support.cores.store import try_commit
 
 IDS = RandomIds(random.Random(1).getrandbits)

@@ -12,7 +12,7 @@ from swarm.manager.core.controlapi.volume_choices import full_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.model.messages import copy_with
-from swarm.model.settings import CANARY, MULTI_WRITER, SHARED_VOLUMES
+from swarm.model.services.settings import CANARY, MULTI_WRITER, SHARED_VOLUMES
 from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db
 from tests.support.cores.placement import have, labelled
 from tests.support.cores.small_cluster import SECOND

@@ -6,9 +6,15 @@ from swarm import api
 from swarm.manager.core.controlapi import canaries
 from swarm.manager.core.controlapi.service import find_warnings
 from swarm.manager.core.errors import InvalidRequest
-from swarm.model.autoscaling import most_replicas
-from swarm.model.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, MULTI_WRITER, SHARED_VOLUMES
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.settings import (
+    AUTOSCALE_CPU,
+    AUTOSCALE_MAX,
+    CANARY,
+    MULTI_WRITER,
+    SHARED_VOLUMES,
+)
+from swarm.model.stacks.stacks import RUN_LABEL
 from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
 from tests.support.cores.placement import labelled
 

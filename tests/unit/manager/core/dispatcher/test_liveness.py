@@ -11,8 +11,8 @@ from swarm.manager.core.dispatcher.liveness import (
     Liveness,
 )
 from swarm.manager.core.store import Draft, Store
+from swarm.model.cluster.scale import Scale
 from swarm.model.limits import RESTARTS_PER_NODE
-from swarm.model.scale import Scale
 
 NAMES = "abcde"
 

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.controlapi import stack
 from swarm.manager.core.dispatcher.route_feeds import QUEUES_FULL_MAX_S
 from swarm.model.messages import copy_with
-from swarm.model.networks import OVERLAP_OPTION
+from swarm.model.networks.networks import OVERLAP_OPTION
 from tests.support.cores.routed_cluster import (
     DNSRR,
     PUBLISHED,

@@ -6,9 +6,9 @@ from swarm import api
 from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S
 from swarm.manager.core.store import Store
+from swarm.model.cluster.roots import root_id_of
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.messages import copy_with
-from swarm.model.roots import root_id_of
 from tests.support.cores.store import SessionStore
 
 

@@ -12,8 +12,8 @@ from swarm.manager.core.controlapi import service as validate
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
-from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.docker.service import service_to_json
+from swarm.model.services.autoscaling import warn_of_ignored_count
 from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 LABELS = {"cpu": "0.2", "max": "8", "down-after": "60s"}

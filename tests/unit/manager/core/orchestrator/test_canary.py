@@ -7,7 +7,12 @@ from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.controlapi import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.docker.service import service_to_json
-from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
+from swarm.model.services.updates import (
+    describe_canary,
+    has_canary,
+    is_canary_waiting,
+    was_rolled_back,
+)
 from tests.support.cores.releases import (
     SUCCEEDED,
     CanaryCluster,

@@ -3,8 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.model.containers import new_container_spec
 from swarm.model.messages import copy_with
+from swarm.model.services.containers import new_container_spec
 
 
 def container(restart=api.RESTART_CONDITION_NONE, **fields) -> api.ServiceSpec:

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.orchestrator.jobs import is_complete
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.services.tasks import is_desired_running, is_terminal
 
 SECOND = 1_000_000_000
 

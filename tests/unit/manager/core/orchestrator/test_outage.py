@@ -9,9 +9,9 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node
-from swarm.model.containers import new_container_spec
 from swarm.model.messages import copy_with
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.containers import new_container_spec
+from swarm.model.services.tasks import is_desired_running
 from tests.support.cores.small_cluster import SmallCluster
 
 

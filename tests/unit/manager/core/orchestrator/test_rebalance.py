@@ -5,8 +5,8 @@ import pytest
 from swarm import api
 from swarm.manager.core.orchestrator import rebalance
 from swarm.manager.core.planning.explanation import explain
+from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
-from swarm.model.scale import Scale
 
 AFTER_S = 10
 RUNNING = api.TASK_STATE_RUNNING

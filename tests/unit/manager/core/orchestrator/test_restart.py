@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.planning.explanation import explain
-from swarm.model.restart import has_run, should_restart
+from swarm.model.services.restart import has_run, should_restart
 
 SECOND = 1_000_000_000
 

@@ -13,10 +13,10 @@ from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
-from swarm.model.health import Criteria
-from swarm.model.restart import has_run
-from swarm.model.schedules import describe_schedule, describe_schedule_problem
-from swarm.model.tasks import is_terminal
+from swarm.model.services.health import Criteria
+from swarm.model.services.restart import has_run
+from swarm.model.services.schedules import describe_schedule, describe_schedule_problem
+from swarm.model.services.tasks import is_terminal
 from tests.support.cores.releases import job
 from tests.support.cores.small_cluster import SECOND, SmallCluster
 

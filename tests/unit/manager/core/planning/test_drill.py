@@ -7,8 +7,8 @@ from swarm.manager.core.attention.problems import problems_of_drill
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
-from swarm.model.containers import new_container_spec
-from swarm.model.settings import BACKUP, NO_BACKUP
+from swarm.model.services.containers import new_container_spec
+from swarm.model.services.settings import BACKUP, NO_BACKUP
 from tests.support.cores.data_cluster import db
 from tests.support.cores.routed_cluster import create_network, create_service, report_path
 from tests.support.cores.small_cluster import CPU, GIB, SmallCluster

@@ -11,8 +11,8 @@ from swarm.manager.core.controlapi import service as validate
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import RandomIds, Store
-from swarm.model.defaults import with_defaults
-from swarm.model.tasks import is_desired_running
+from swarm.model.services.defaults import with_defaults
+from swarm.model.services.tasks import is_desired_running
 from tests.support.cores.data_cluster import db
 
 CPU = 1_000_000_000

@@ -7,10 +7,10 @@ from swarm.manager.core.controlapi import node as nodes
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.service import find_warnings_of_all
 from swarm.manager.core.planning.explanation import explain
+from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
-from swarm.model.scale import Scale
-from swarm.model.settings import REBALANCE
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.services.settings import REBALANCE
+from swarm.model.stacks.stacks import RUN_LABEL
 from tests.support.cores.small_cluster import CPU, SmallCluster
 
 SOCKET = "/var/run/docker.sock"

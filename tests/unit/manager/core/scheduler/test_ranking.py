@@ -14,8 +14,8 @@ from swarm.manager.core.scheduler.explain import count_reasons, explain_counts, 
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
-from swarm.model.generic_resources import parse_generic_resources
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
+from swarm.model.nodes.generic_resources import parse_generic_resources
 
 CPU = 1_000_000_000
 MINUTE = 60 * 1_000_000_000

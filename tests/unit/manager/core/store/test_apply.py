@@ -9,7 +9,7 @@ from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.changes import VERSIONS_KEPT_MAX
 from swarm.manager.core.store.objects import UnknownOperation, deletion_of, wrap
 from swarm.manager.core.store.results import REMEMBERED_MAX, REMEMBERED_NS, STEP_NS_MAX
-from swarm.model.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.limits import TRANSACTION_BYTES_MAX
 from swarm.model.messages import copy_with
 

@@ -7,7 +7,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.store import Draft, Store, StoreObject, precondition, table_of
-from swarm.model.tasks import slot_key
+from swarm.model.services.tasks import slot_key
 
 BUCKETS = (
     "tasks_unassigned",

@@ -12,7 +12,7 @@ from swarm import api
 from swarm.manager.core.store import Store, table_of
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.store.retention import prunable_revisions
-from swarm.model.tasks import is_desired_running, slot_key
+from swarm.model.services.tasks import is_desired_running, slot_key
 
 STATES = (0, 64, 192, 320, 512, 576, 640, 704, 832)
 DESIRED = (384, 512, 640, 800)

@@ -7,8 +7,13 @@ from swarm.manager.core.controlapi import objects, transfers
 from swarm.manager.core.controlapi.stack_backups import list_sets
 from swarm.manager.core.transfers import backups, phases
 from swarm.model.messages import copy_with
-from swarm.model.project_files import PATH_LABEL
-from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
+from swarm.model.services.settings import (
+    BACKUP,
+    BACKUP_SCHEDULE,
+    SNAPSHOT_BEFORE,
+    SNAPSHOT_MAX_PAUSE,
+)
+from swarm.model.stacks.project_files import PATH_LABEL
 from tests.support.cores.data_cluster import db
 from tests.support.cores.placement import labelled
 from tests.support.cores.transfers import (

@@ -13,8 +13,8 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import judge_state_coverage
 from swarm.model.messages import copy_with
-from swarm.model.project_files import PATH_LABEL
-from swarm.model.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
+from swarm.model.stacks.project_files import PATH_LABEL
 from swarm.model.transfers import has_ended
 from tests.support.cores.data_cluster import db
 from tests.support.cores.placement import labelled, lose

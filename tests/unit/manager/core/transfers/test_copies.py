@@ -8,8 +8,8 @@ from swarm import api
 from swarm.manager.core.controlapi import transfers
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.volumes.records import get_record
-from swarm.model.project_files import PATH_LABEL
-from swarm.model.stacks import RUN_LABEL, STACK_LABEL
+from swarm.model.stacks.project_files import PATH_LABEL
+from swarm.model.stacks.stacks import RUN_LABEL, STACK_LABEL
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.placement import (
     ANONYMOUS,

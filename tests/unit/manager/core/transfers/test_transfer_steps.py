@@ -4,9 +4,9 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.transfers.steps import steps_of_node
-from swarm.model import settings
 from swarm.model.messages import copy_with
-from swarm.model.stacks import anonymous_volume_labels
+from swarm.model.services import settings
+from swarm.model.stacks.stacks import anonymous_volume_labels
 from tests.support.cores.data_cluster import db
 from tests.support.cores.transfers import (
     Blog,

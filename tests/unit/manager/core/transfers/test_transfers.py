@@ -12,9 +12,9 @@ from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers import steps
+from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
-from swarm.model.scale import Scale
-from swarm.model.settings import BACKUP, BACKUP_SCHEDULE, SHARED_VOLUMES
+from swarm.model.services.settings import BACKUP, BACKUP_SCHEDULE, SHARED_VOLUMES
 from swarm.model.transfers import is_running
 from tests.support.cores.placement import (
     ABANDON,

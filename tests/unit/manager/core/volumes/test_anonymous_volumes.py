@@ -12,7 +12,7 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, owned_by
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import RUN_LABEL, STACK_LABEL
+from swarm.model.stacks.stacks import RUN_LABEL, STACK_LABEL
 from swarm.model.volumes import anonymous_name
 from tests.support.cores.data_cluster import DataCluster, db
 

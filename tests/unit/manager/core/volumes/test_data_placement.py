@@ -11,9 +11,9 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.volumes import records, single_writer
 from swarm.manager.core.volumes.writers import find_stopping_writer
+from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
-from swarm.model.scale import Scale
-from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
+from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
 from tests.support.cores.placement import (
     ABANDON,
     ACTIVE,

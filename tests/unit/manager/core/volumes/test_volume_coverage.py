@@ -13,8 +13,7 @@ from swarm.manager.core.volumes.coverage import (
 from swarm.manager.core.volumes.groups import group_of, groups_of_stack
 from swarm.manager.core.volumes.policy import left_out_folders, policy_of
 from swarm.model.messages import copy_with
-from swarm.model.project_files import PATH_LABEL
-from swarm.model.settings import (
+from swarm.model.services.settings import (
     BACKUP,
     BACKUP_FOLDERS,
     BACKUP_KEEP,
@@ -22,7 +21,8 @@ from swarm.model.settings import (
     NO_BACKUP,
     SHARED_VOLUMES,
 )
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.project_files import PATH_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_HOUR
 from tests.support.cores.data_cluster import db
 from tests.support.cores.placement import (

@@ -14,7 +14,7 @@ from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.coverage import is_current
 from swarm.model.limits import VOLUME_DISPUTES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks.stacks import RUN_LABEL
 from tests.support.cores.placement import (
     ABANDON,
     ANONYMOUS,

@@ -10,8 +10,8 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
-from swarm.model.settings import SHARED_VOLUMES
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.volumes import anonymous_name
 from tests.support.cores.data_cluster import db
 from tests.support.cores.placement import (

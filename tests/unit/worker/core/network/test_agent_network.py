@@ -8,8 +8,8 @@ from ipaddress import ip_interface
 import pytest
 
 from swarm import api
-from swarm.model.networks import LOCAL_SUBNET
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
+from swarm.model.networks.networks import LOCAL_SUBNET
 from swarm.worker.core import effects, events
 from swarm.worker.core.conditions import STEADY_S
 from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward

@@ -16,7 +16,7 @@ from simulator.invariants.walk import (
     walk_from_task,
 )
 from swarm import api
-from swarm.model.scale import Scale
+from swarm.model.cluster.scale import Scale
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, link_device, steps
 from swarm.worker.core.network.plan import Plan

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.model.devices import parse_device, parse_gpus
+from swarm.model.containers.devices import parse_device, parse_gpus
 from swarm.worker.runtime.docker.container_config import container_config, limit_log
 from swarm.worker.runtime.docker.errors import pull_error
 from swarm.worker.runtime.docker.logs import LogParser, unix_ns

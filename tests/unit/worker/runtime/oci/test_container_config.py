@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.model import reference as references
+from swarm.model.images import reference as references
 from swarm.worker.runtime.oci import seccomp
 from swarm.worker.runtime.oci.bundle import resolv_conf
 from swarm.worker.runtime.oci.container import (

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.model.devices import parse_gpus
+from swarm.model.containers.devices import parse_gpus
 from swarm.worker.runtime.oci import devices, seccomp
 from swarm.worker.runtime.port import RuntimeRefused
 

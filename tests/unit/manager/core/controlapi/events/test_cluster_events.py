@@ -5,8 +5,8 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.store import Store
-from swarm.model.containers import new_container_spec
 from swarm.model.messages import copy_with
+from swarm.model.services.containers import new_container_spec
 
 
 class Log:

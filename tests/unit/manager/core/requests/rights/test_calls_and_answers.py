@@ -20,7 +20,7 @@ from swarm.manager.core.requests import audit, rights
 from swarm.manager.core.requests.rights import calls, visible_fields
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.stacks_with_users import (
     MARKER,
     StacksWithUsers,

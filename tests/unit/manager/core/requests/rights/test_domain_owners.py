@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi import networks, objects, service
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.manager.core.requests import requests
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.https import attacks
 from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SERVICES, SHOP, site_labels

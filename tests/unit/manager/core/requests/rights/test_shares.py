@@ -14,7 +14,7 @@ from swarm.manager.core.requests.rights import check_shares
 from swarm.manager.core.store import capacity
 from swarm.model.limits import CERTIFICATES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT
 

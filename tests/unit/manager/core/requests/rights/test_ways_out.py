@@ -19,7 +19,7 @@ from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests.rights import check_transaction, specs, user_of
 from swarm.model.limits import IMAGE_NAMES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
 from tests.support.hostile.specs import (
     ALWAYS_REFUSED,

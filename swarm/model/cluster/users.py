@@ -1,0 +1,86 @@
+"""The words in which users' rights and audit records are shown."""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+
+from swarm import api
+from swarm.model.time.times import fixed_nano
+
+# The action of any other method is made of its name, so "ListUsers" becomes "user ls".
+_ACTION_BY_METHOD = {
+    "Attach": "attach",
+    "Backup": "cluster backup",
+    "CheckRegistryAccess": "registry",
+    "ChooseVolumes": "volume adopt or abandon",
+    "DiskUsage": "system df",
+    "EndCanaries": "promote or abort",
+    "GetCaller": "whoami",
+    "JoinCluster": "join",
+    "JoinTokens": "join-token",
+    "ListProcesses": "top",
+    "Plan": "plan",
+    "PruneBackups": "backup-target prune",
+    "ReadFiles": "cp",
+    "ReadRoot": "export",
+    "RemoveStolenNode": "node rm --stolen",
+    "RotateRoot": "ca --rotate",
+    "ServiceHistory": "service history",
+    "ServiceLogs": "service logs",
+    "StackHistory": "stack history",
+    "UnlockKey": "unlock-key",
+    "WriteFiles": "cp",
+}
+_COMMAND_BY_WORDS = {
+    "backup target": "backup-target",
+    "channel": "notify",
+    "get": "inspect",
+    "list": "ls",
+    "remove": "rm",
+    "token": "user token",
+}
+
+
+@cache
+def action_of(method: str) -> str:
+    """Return the words of the command that calls a method of the control API."""
+    verb, *noun = [word.lower() for word in re.findall("[A-Z][a-z]*", method)] or [""]
+    parts = (" ".join(noun).removesuffix("s"), verb)
+    return _ACTION_BY_METHOD.get(method) or " ".join(
+        _COMMAND_BY_WORDS.get(p, p) for p in parts if p
+    )
+
+
+def role_name(role: api.UserRole.ValueType) -> str:
+    return api.UserRole.Name(role).removeprefix("USER_ROLE_").lower()
+
+
+def format_ports(ports: api.PortRange) -> str:
+    return str(ports.first) if ports.first == ports.last else f"{ports.first}-{ports.last}"
+
+
+def describe_rights(spec: api.UserSpec) -> str:
+    """Return a phrase such as "deployer of shop with network proxy and ports 8000-8099"."""
+    extras = [f"network {name}" for name in spec.networks]
+    extras += [f"ports {format_ports(ports)}" for ports in spec.ports]
+    extras += [f"domain {domain}" for domain in spec.domains]
+    extras += ["host access"] if spec.host_access else []
+    stacks = f" of {', '.join(spec.stacks)}" if spec.stacks else ""
+    return role_name(spec.role) + stacks + (f" with {' and '.join(extras)}" if extras else "")
+
+
+def record_to_json(record: api.AuditRecord) -> dict[str, object]:
+    """Return an audit record as `swarmctl audit` and the managers' logs show it."""
+    return {
+        "Number": record.number,
+        "Time": fixed_nano(record.at_ns),
+        "User": record.caller.who,
+        "Token": record.caller.token_id,
+        "From": record.caller.address,
+        "Action": record.action,
+        "Stacks": list(record.stacks),
+        "Result": "refused" if record.refused else "ok",
+        "Count": 1 + record.more_refusals,
+        "Details": record.details,
+    }

@@ -1,0 +1,1 @@
+"""The settings of one container, such as its devices, signals and security options."""

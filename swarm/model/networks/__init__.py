@@ -1,0 +1,1 @@
+"""Networks, address ranges and published ports."""

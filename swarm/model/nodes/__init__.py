@@ -1,0 +1,1 @@
+"""The runtimes, resources and conditions that a node reports."""

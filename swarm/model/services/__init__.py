@@ -1,0 +1,1 @@
+"""Services and their tasks: modes, defaults, labels, restarts, updates and health."""

@@ -1,0 +1,1 @@
+"""Timestamps, timers and cron expressions. The caller passes in the current time."""
