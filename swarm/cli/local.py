@@ -12,7 +12,7 @@ from pathlib import Path
 
 import click
 
-from swarm.cli.cluster.group import allow_option
+from swarm.cli.cluster.flags import allow_option
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError

@@ -13,7 +13,7 @@ from typing import IO
 import click
 
 from swarm import api
-from swarm.cli.cluster.group import advertise_addr_option, listen_addr_option
+from swarm.cli.cluster.flags import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import STRING, docker_bool_option, list_option

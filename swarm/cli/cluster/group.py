@@ -8,6 +8,8 @@ import click
 
 from swarm import api
 from swarm.cli.cluster.ca import ca
+from swarm.cli.cluster.flags import SETTINGS, address_flags, machine_flags, parse_availability
+from swarm.cli.cluster.unlock_keys import print_unlock_key, read_unlock_key
 from swarm.cli.framework.command import DockerGroup, was_given
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import (
@@ -15,49 +17,22 @@ from swarm.cli.framework.flags import (
     INT,
     STRING,
     UINT,
-    Value,
     docker_bool_option,
     list_option,
     option_group,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.values import int_between
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
-from swarm.model.docker.enum_names import AVAILABILITY
-from swarm.model.docker.json_values import ApiError
 from swarm.model.networks.networks import (
     DEFAULT_ADDRESS_POOL,
     DEFAULT_DATA_PATH_PORT,
     DEFAULT_SUBNET_LENGTH,
 )
-from swarm.model.nodes.host_access import ALLOW_HELP, parse_allowed
 from swarm.model.services import defaults
 
 _UNITS = "(ns|us|ms|s|m|h)"
-advertise_addr_option = click.option(
-    "--advertise-addr", type=STRING, help='Advertised address (format: "<ip|interface>[:port]")'
-)
-listen_addr_option = click.option(
-    "--listen-addr",
-    type=Value("node-addr", str),
-    help='Listen address (format: "<ip|interface>[:port]") (default 0.0.0.0:2377)',
-)
-allow_option = list_option(
-    "--allow", type=Value("list", lambda text: ",".join(parse_allowed([text]))), help=ALLOW_HELP
-)
-machine_flags = option_group(allow_option, plan_flag)
-# Maps each flag that changes a cluster setting to its field in ClusterSpec.
-SETTINGS = {
-    "autolock": "auto_lock",
-    "cert_expiry": "certificate_expiry_ns",
-    "dispatcher_heartbeat": "heartbeat_period_ns",
-    "max_snapshots": "max_snapshots",
-    "rebalance_after": "rebalance_after_ns",
-    "snapshot_interval": "snapshot_interval",
-    "task_history_limit": "task_history_limit",
-}
 _UNSUPPORTED_SETTINGS = ("--external-ca",)
 
 
@@ -90,22 +65,6 @@ _setting_flags = option_group(
         help="Number of log entries between Raft snapshots (default 10000)",
     ),
     click.option("--task-history-limit", type=INT, help="Task history retention limit (default 5)"),
-)
-
-
-address_flags = option_group(
-    advertise_addr_option,
-    click.option(
-        "--availability",
-        type=STRING,
-        help='Availability of the node ("active", "pause", "drain") (default "active")',
-    ),
-    click.option(
-        "--data-path-addr",
-        type=STRING,
-        help='Address or interface to use for data path traffic (format: "<ip|interface>")',
-    ),
-    listen_addr_option,
 )
 
 
@@ -253,15 +212,6 @@ def join(
     click.echo(f"This node joined a swarm as a {role}.")
 
 
-def parse_availability(word: str | None) -> api.NodeAvailability.ValueType:
-    try:
-        return AVAILABILITY.value_of((word or "active").lower())
-    except ApiError:
-        raise CliError(
-            f'invalid availability "{word}", only active, pause and drain are supported'
-        ) from None
-
-
 @swarm.command("join-token", help="Manage join tokens")
 @docker_bool_option("--quiet", "-q", help="Only display token")
 @docker_bool_option("--rotate", help="Rotate join token")
@@ -324,14 +274,6 @@ def unlock(session: Session) -> None:
     session.client.daemon.unlock(read_unlock_key())
 
 
-def read_unlock_key() -> str:
-    if sys.stdin.isatty():
-        key: str = click.prompt("Enter unlock key", prompt_suffix=": ", hide_input=True)
-    else:
-        key = sys.stdin.readline()
-    return key.strip()
-
-
 @swarm.command("unlock-key", help="Manage the unlock key")
 @docker_bool_option("--quiet", "-q", help="Only display token")
 @docker_bool_option("--rotate", help="Rotate unlock key")
@@ -346,12 +288,3 @@ def unlock_key(session: Session, quiet: bool, rotate: bool) -> None:
     if rotate:
         click.echo("Successfully rotated manager unlock key.\n")
     print_unlock_key(key)
-
-
-def print_unlock_key(key: str) -> None:
-    click.echo(
-        "To unlock a swarm manager after it restarts, run the `swarmctl swarm unlock`\n"
-        f"command and provide the following key:\n\n    {key}\n\n"
-        "Please remember to store this key in a password manager, since without it you\n"
-        "will not be able to restart the manager."
-    )

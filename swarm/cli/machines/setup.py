@@ -13,13 +13,8 @@ from ipaddress import ip_address
 import click
 
 from swarm import api
-from swarm.cli.cluster.group import (
-    SETTINGS,
-    address_flags,
-    machine_flags,
-    parse_availability,
-    print_unlock_key,
-)
+from swarm.cli.cluster.flags import SETTINGS, address_flags, machine_flags, parse_availability
+from swarm.cli.cluster.unlock_keys import print_unlock_key
 from swarm.cli.framework.command import docker_command, was_given
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import DURATION, STRING

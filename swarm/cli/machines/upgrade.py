@@ -13,7 +13,7 @@ import click
 
 from swarm import api
 from swarm.cli.cluster.backup import no_images_flag, save_backup
-from swarm.cli.cluster.group import read_unlock_key
+from swarm.cli.cluster.unlock_keys import read_unlock_key
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import STRING

@@ -8,7 +8,7 @@ import click
 
 from swarm import api
 from swarm.cli.cluster.ca import wait_for_rotation
-from swarm.cli.cluster.group import print_unlock_key
+from swarm.cli.cluster.unlock_keys import print_unlock_key
 from swarm.cli.framework.errors import print_warnings
 from swarm.client import Client
 from swarm.client.operations.roots import remove_stolen_node
