@@ -137,7 +137,7 @@ def test_stack_history_shows_results_and_changes(manager_class, start, monkeypat
         ({"USER": "root", "SSH_CONNECTION": "10.0.0.7 5555 10.0.0.1 22"}, "root from 10.0.0.7"),
         ({"USER": "root", "SUDO_USER": "anna"}, "root for anna"),
         ({"SUDO_USER": "anna", "SWARM_USER": "Zoë Lee"}, "root for Zo__Lee"),
-        ({"SWARM_USER": "x" * 200}, "root for " + "x" * 100),
+        ({"SWARM_USER": "x" * 200}, "root for " + "x" * 128),
     ],
 )
 def test_author_names_the_person_behind_root(
