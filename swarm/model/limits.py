@@ -1,7 +1,7 @@
 """Limits on everything that a user, a node, another manager or a container can send.
 
-The limits also apply to senders with a valid certificate. `swarm.model.calls.message_limits` enforces
-them on whole messages. Sizes are in bytes, and durations and times in nanoseconds.
+The limits also apply to senders with a valid certificate. `swarm.model.calls.message_limits`
+enforces them on whole messages. Sizes are in bytes, and durations and times in nanoseconds.
 """
 
 from dataclasses import dataclass, field

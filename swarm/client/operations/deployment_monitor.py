@@ -1,7 +1,7 @@
 """Decide from successive readings of services whether a change to them has succeeded or failed.
 
-`swarm.model.services.health` says whether a service works. This module adds what belongs to one command: the
-failures that it ignores, and when it gives up. It makes no calls and reads no clock.
+`swarm.model.services.health` says whether a service works. This module adds what belongs to one
+command: the failures that it ignores, and when it gives up. It makes no calls and reads no clock.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Applies users' rights to every call of the control API (decision 63).
 
 The socket, TLS and `Control.Calls` all reach the API's methods through `GuardedControl`. It decides
-nothing itself, and asks `core/requests/rights/`. Changes are checked once more, in `core/requests/requests.py`.
+nothing itself, and asks `core/requests/rights/`. Changes are checked once more, in
+`core/requests/requests.py`.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The /containers and /exec endpoints, for the containers of the whole cluster.
 
-A standalone container is stored as a service (see `swarm.model.services.containers`). The only state in this
-package is the open client connections and the exec instances.
+A standalone container is stored as a service (see `swarm.model.services.containers`). The only
+state in this package is the open client connections and the exec instances.
 """
 
 from swarm.gateways.engine_api.containers import (
