@@ -9,9 +9,9 @@ from simulator.world.loop import Wait
 from simulator.world.manager_host import ManagerHost
 from swarm import api
 from swarm.manager.core import events as ev
-from swarm.manager.core.attention.outbox import Message, Outbox
-from swarm.manager.core.attention.problems import kind_of
-from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.alerts.notifications import Message, Notifications
+from swarm.manager.core.alerts.problems import kind_of
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi import channels, objects
 from swarm.manager.core.store import Ids, View
 
@@ -51,7 +51,7 @@ class Receiver:
         return f"the problems are {sorted(current)}, but the receiver has {sorted(self._open)}"
 
     def _notify(self, host: ManagerHost) -> control.Steps:
-        tracker, outbox = ProblemTracker(), Outbox(_SPEEDUP)
+        tracker, notifications = ProblemTracker(), Notifications(_SPEEDUP)
         while True:
             yield _PERIOD_S
             if not (host.responsive and host.live_core.is_leader_ready):
@@ -60,13 +60,15 @@ class Receiver:
             if channel is None:
                 yield from _commit(host, _create_channel(host.store, _OnlyId()))
                 continue
-            message = outbox.write_message(channel, _list_problems(tracker, host), host.now_ns())
+            message = notifications.write_message(
+                channel, _list_problems(tracker, host), host.now_ns()
+            )
             if message is None:
                 continue
             term = host.live_core.consensus.term
             yield self._rng.uniform(0.01, 0.3)
             error = self._receive(message, term)
-            row = outbox.record_result(message, error, host.now_ns())
+            row = notifications.record_result(message, error, host.now_ns())
             if row != channel:
                 yield from _commit(host, objects.replace(row, "notifier"))
 

@@ -1,4 +1,4 @@
-"""Backs up the cluster's state during a run, and rehearses restoring each backup at its end.
+"""Backs up the cluster's state during a run, and tries to restore each backup at its end.
 
 The other invariants assume that no committed write is lost, so the restore happens on a copy. The
 marks come from the agents' own databases.

@@ -114,7 +114,7 @@ def restore_cluster(
     node_id = certificates.key_id_of_request(keys.csr_pem)
     raft_id = new_raft_id()
     member = member_of(node_id, raft_id, addresses)
-    root = create_next_root(old) if request.is_rehearsal else None
+    root = create_next_root(old) if request.is_test_restore else None
     restore = recovery.Restore(source.backup_id, source.target, root)
     _create_log(
         folder,

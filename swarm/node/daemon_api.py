@@ -111,7 +111,7 @@ class DaemonApi(DaemonServicer):
     def _find_earlier_restore(self, settings: api.RestoreSettings) -> str:
         """Return the id of the backup that was restored here in the same way, or ""."""
         cluster = self._manager.store.cluster() if self._node.manager_server else None
-        is_same_way = cluster is not None and cluster.is_rehearsal == settings.is_rehearsal
+        is_same_way = cluster is not None and cluster.is_test_restore == settings.is_test_restore
         return cluster.restored_from if cluster is not None and is_same_way else ""
 
     async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]

@@ -16,6 +16,8 @@ from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background
 from swarm.manager.agents import Agents, NodeVolumes, UsageReports, Usages
+from swarm.manager.alerts.monitor import ProblemMonitor
+from swarm.manager.alerts.notifier import Notifier
 from swarm.manager.api.authorization import check_certificates
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
@@ -28,16 +30,14 @@ from swarm.manager.api.node_admission import NodeAdmission
 from swarm.manager.api.raft import RaftApi
 from swarm.manager.api.roots import offer_token_update
 from swarm.manager.attach import AttachBroker
-from swarm.manager.attention.monitor import ProblemMonitor
-from swarm.manager.attention.notifier import Notifier
 from swarm.manager.core.consensus.consensus import Timing
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import RandomIds
+from swarm.manager.dry_runner import DryRunner
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster
-from swarm.manager.rehearsals import Rehearsals
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.model.networks.networks import join_address_of, join_host_port, partition_host_port
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
@@ -112,8 +112,8 @@ class ManagerServer:
         self.manager.sample_load = usages.sample_load
         self._image_nodes = ImageNodes(self.manager, agents, self._bundle, is_agent_starting)
         self._background = Background()
-        rehearsals = Rehearsals(self.manager)
-        problems = ProblemMonitor(self.manager, rehearsals, self._background)
+        dry_runner = DryRunner(self.manager)
+        problems = ProblemMonitor(self.manager, dry_runner, self._background)
         self._notifier = Notifier(self.manager, problems, self._background)
         self.unguarded = ControlApi(
             self.manager,
@@ -126,7 +126,7 @@ class ManagerServer:
             usages=usages,
             usage_reports=UsageReports(agents),
             node_volumes=NodeVolumes(agents),
-            rehearsals=rehearsals,
+            dry_runner=dry_runner,
             problems=problems,
         )
         self.control = GuardedControl(self.unguarded, self._background)

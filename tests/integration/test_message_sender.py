@@ -2,7 +2,7 @@
 
 import asyncio
 
-from swarm.manager.attention.sender import send_message
+from swarm.manager.alerts.sender import send_message
 from tests.support.loopback.webhook import Webhook, serve_webhook
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.manager.attention.sender import hide_url
+from swarm.manager.alerts.sender import hide_url
 from tests.support.loopback.cluster import Cluster
 from tests.support.loopback.webhook import SECRET, serve_webhook
 from tests.support.waiting import until

@@ -71,7 +71,7 @@ def test_story_notices_a_copy_that_continues_the_series(monkeypatch) -> None:
         story = Story()
         story.begin(workers=0, file={"app_db": ("single", "a")})
         story.volume_backup(volume="a@n1")
-        story.restore_a_copy(commands_ago=0, is_rehearsal=False)
+        story.restore_a_copy(commands_ago=0, is_test_restore=False)
         story.volume_backup(volume="a@n1")
         story.copy_backs_up()
 

@@ -210,7 +210,7 @@ class Cluster(_message.Message):
     REGISTRY_FIELD_NUMBER: _builtins.int
     FORMER_ROOTS_FIELD_NUMBER: _builtins.int
     STOLEN_NODES_FIELD_NUMBER: _builtins.int
-    IS_REHEARSAL_FIELD_NUMBER: _builtins.int
+    IS_TEST_RESTORE_FIELD_NUMBER: _builtins.int
     RESTORED_FROM_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     root_certificate_pem: _builtins.bytes
@@ -219,7 +219,7 @@ class Cluster(_message.Message):
     """Increased by force-new-cluster and restore. Agents reject assignments from older incarnations."""
     feature_level: _builtins.int
     """Features up to this level may be used. The leader raises it once all nodes report a higher one."""
-    is_rehearsal: _builtins.bool
+    is_test_restore: _builtins.bool
     """Set by `cluster restore --rehearse`. Such a cluster leaves the living one alone (decision 83)."""
     restored_from: _builtins.str
     """The id of the backup that this cluster was restored from. It lets the command continue."""
@@ -253,12 +253,12 @@ class Cluster(_message.Message):
         registry: _registry_pb2.RegistrySettings | None = ...,
         former_roots: _abc.Iterable[Global___FormerRoot] | None = ...,
         stolen_nodes: _abc.Iterable[Global___StolenNode] | None = ...,
-        is_rehearsal: _builtins.bool = ...,
+        is_test_restore: _builtins.bool = ...,
         restored_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "registry", b"registry", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "is_rehearsal", b"is_rehearsal", "meta", b"meta", "network", b"network", "registry", b"registry", "restored_from", b"restored_from", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "is_test_restore", b"is_test_restore", "meta", b"meta", "network", b"network", "registry", b"registry", "restored_from", b"restored_from", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

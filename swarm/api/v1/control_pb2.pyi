@@ -188,7 +188,9 @@ class ServiceView(_message.Message):
     no_network: _builtins.str
     """Explains why no node can give the tasks a network. Only GetService sets this."""
     constraints_unmet: _builtins.bool
-    """True if `no_node` is set and no node meets the service's constraints. Only GetService sets this."""
+    """True if `no_node` is set and no node meets the service's constraints. Only GetService sets
+    this.
+    """
     @_builtins.property
     def service(self) -> _service_pb2.Service: ...
     @_builtins.property
@@ -883,7 +885,9 @@ class ListServicesRequest(_message.Message):
 
     SHORT_SPECS_FIELD_NUMBER: _builtins.int
     short_specs: _builtins.bool
-    """Show only the name, mode, image, labels, networks and ports of a large spec, as far as they fit."""
+    """Show only the name, mode, image, labels, networks and ports of a large spec, as far as they
+    fit.
+    """
     def __init__(
         self,
         *,

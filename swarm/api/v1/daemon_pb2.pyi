@@ -286,7 +286,7 @@ class RestoreSettings(_message.Message):
     LOCATION_FIELD_NUMBER: _builtins.int
     ENVIRONMENT_FIELD_NUMBER: _builtins.int
     BACKUP_ID_FIELD_NUMBER: _builtins.int
-    IS_REHEARSAL_FIELD_NUMBER: _builtins.int
+    IS_TEST_RESTORE_FIELD_NUMBER: _builtins.int
     WITHOUT_IMAGES_FIELD_NUMBER: _builtins.int
     advertise_address: _builtins.str
     listen_address: _builtins.str
@@ -296,7 +296,7 @@ class RestoreSettings(_message.Message):
     """"s3:" and a URL, or the absolute path of a target's folder. If it is set, no data follows."""
     backup_id: _builtins.str
     """The first digits of a backup in that target. By default, it is the latest."""
-    is_rehearsal: _builtins.bool
+    is_test_restore: _builtins.bool
     without_images: _builtins.bool
     @_builtins.property
     def environment(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -311,12 +311,12 @@ class RestoreSettings(_message.Message):
         location: _builtins.str = ...,
         environment: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         backup_id: _builtins.str = ...,
-        is_rehearsal: _builtins.bool = ...,
+        is_test_restore: _builtins.bool = ...,
         without_images: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "backup_id", b"backup_id", "environment", b"environment", "is_rehearsal", b"is_rehearsal", "listen_address", b"listen_address", "location", b"location", "passphrase", b"passphrase", "without_images", b"without_images"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "backup_id", b"backup_id", "environment", b"environment", "is_test_restore", b"is_test_restore", "listen_address", b"listen_address", "location", b"location", "passphrase", b"passphrase", "without_images", b"without_images"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

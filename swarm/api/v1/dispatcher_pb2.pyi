@@ -46,7 +46,9 @@ class SessionHello(_message.Message):
     """The version of the agent's last assignments. A lagging manager waits until it has caught up."""
     store_version: _builtins.int
     routes_version: _builtins.int
-    """The last values that managers sent in these fields. The agent gets only the routes that it lacks."""
+    """The last values that managers sent in these fields. The agent gets only the routes that it
+    lacks.
+    """
     @_builtins.property
     def description(self) -> _node_pb2.NodeDescription: ...
     @_builtins.property
@@ -423,7 +425,8 @@ Global___IngressService: _TypeAlias = IngressService  # noqa: Y015
 class Routes(_message.Message):
     """Changed rows of the routing table. Each replaces the earlier row with its id.
 
-    A row may be listed twice. If it is both listed and removed, it stays. Unknown rows may be removed.
+    A row may be listed twice. If it is both listed and removed, it stays. Unknown rows may be
+    removed.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -559,7 +562,9 @@ class Assignments(_message.Message):
     store_version: _builtins.int
     """The store version that the assignments are based on. Agents reject older versions."""
     complete: _builtins.bool
-    """If true, this message replaces all assignments except `routes`. Otherwise it holds only changes."""
+    """If true, this message replaces all assignments except `routes`. Otherwise it holds only
+    changes.
+    """
     data_path_port: _builtins.int
     """The cluster's UDP port for VXLAN. It is set if `complete` is."""
     @_builtins.property
@@ -574,7 +579,9 @@ class Assignments(_message.Message):
     def routes(self) -> Global___Routes: ...
     @_builtins.property
     def late_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """These tasks wait one heartbeat period before they start or stop, so that other nodes learn of it."""
+        """These tasks wait one heartbeat period before they start or stop, so that other nodes learn of
+        it.
+        """
 
     @_builtins.property
     def removed_secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

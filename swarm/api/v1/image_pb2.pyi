@@ -964,7 +964,9 @@ Global___ContextQuery: _TypeAlias = ContextQuery  # noqa: Y015
 
 @_typing.final
 class ContextEntry(_message.Message):
-    """A file, folder or link. The field numbers are those of BuildKit's Stat, without owners and devices."""
+    """A file, folder or link. The field numbers are those of BuildKit's Stat, without owners and
+    devices.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

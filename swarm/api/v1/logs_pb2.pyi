@@ -57,7 +57,9 @@ class LogOptions(_message.Message):
     until_stopped: _builtins.bool
     """With `follow`, end the stream when the service is scaled to 0."""
     until_removed: _builtins.bool
-    """With `follow`, keep the stream open until the service is removed, even if all its tasks have ended."""
+    """With `follow`, keep the stream open until the service is removed, even if all its tasks have
+    ended.
+    """
     def __init__(
         self,
         *,
@@ -98,8 +100,9 @@ class LogLine(_message.Message):
     partial: _builtins.bool
     """True if the line had no newline, because it continues or the output ended."""
     held_since_ns: _builtins.int
-    """The agent holds back a line until its newline arrives, so other lines can overtake it. This is the
-    time at which the task's oldest such line began, or 0. A reader must resume no later than this.
+    """The agent holds back a line until its newline arrives, so other lines can overtake it. This is
+    the time at which the task's oldest such line began, or 0. A reader must resume no later than
+    this.
     """
     def __init__(
         self,

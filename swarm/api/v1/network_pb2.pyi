@@ -38,7 +38,9 @@ class _NetworkFallbackEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Netwo
     """The node runs only tasks on the networks "host" and "none"."""
 
 class NetworkFallback(_NetworkFallback, metaclass=_NetworkFallbackEnumTypeWrapper):
-    """How a node without a router connects its tasks. Tasks that it can't connect wait for another node."""
+    """How a node without a router connects its tasks. Tasks that it can't connect wait for another
+    node.
+    """
 
 NETWORK_FALLBACK_SKIP_DEFAULT: NetworkFallback.ValueType  # 0
 """The node runs tasks without networks, and leaves out a stack's undeclared `default`. This is

@@ -117,7 +117,9 @@ class _NodeStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeState.V
     NODE_STATE_DOWN: _NodeState.ValueType  # 1
     NODE_STATE_READY: _NodeState.ValueType  # 2
     NODE_STATE_RESTARTING: _NodeState.ValueType  # 3
-    """swarmd has announced a restart. The node keeps its tasks for a grace period, and gets no others."""
+    """swarmd has announced a restart. The node keeps its tasks for a grace period, and gets no
+    others.
+    """
 
 class NodeState(_NodeState, metaclass=_NodeStateEnumTypeWrapper): ...
 
@@ -126,7 +128,9 @@ NODE_STATE_UNKNOWN: NodeState.ValueType  # 0
 NODE_STATE_DOWN: NodeState.ValueType  # 1
 NODE_STATE_READY: NodeState.ValueType  # 2
 NODE_STATE_RESTARTING: NodeState.ValueType  # 3
-"""swarmd has announced a restart. The node keeps its tasks for a grace period, and gets no others."""
+"""swarmd has announced a restart. The node keeps its tasks for a grace period, and gets no
+others.
+"""
 Global___NodeState: _TypeAlias = NodeState  # noqa: Y015
 
 @_typing.final
@@ -326,7 +330,9 @@ class VolumeMark(_message.Message):
     name: _builtins.str
     abandoned: _builtins.bool
     has_lineage: _builtins.bool
-    """True if `volume create --from` has copied the volume, or made it. The service may have moved on."""
+    """True if `volume create --from` has copied the volume, or made it. The service may have moved
+    on.
+    """
     @_builtins.property
     def slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The slots of the replicas that have written to the volume."""

@@ -577,7 +577,7 @@ Global___DeviceRequest: _TypeAlias = DeviceRequest  # noqa: Y015
 
 @_typing.final
 class Privileges(_message.Message):
-    """The container's security options. swarm/model/security_options.py converts Docker's
+    """The container's security options. swarm/model/containers/security_options.py converts Docker's
     --security-opt values to this message and back.
     """
 
@@ -1678,7 +1678,7 @@ class Service(_message.Message):
     """
     run_skipped: _builtins.bool
     """True if a stack's rollback has restored this job. It has succeeded with this spec before, so it
-    counts as complete and doesn't run again until an update changes its tasks. A rehearsal also
+    counts as complete and doesn't run again until an update changes its tasks. A test restore also
     sets it for the services that it leaves out.
     """
     registry_auth: _builtins.str

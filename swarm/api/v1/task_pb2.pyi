@@ -385,7 +385,9 @@ class Task(_message.Message):
     stopped when this one is assigned. If its node returns first, this task is deleted.
     """
     hostname: _builtins.str
-    """The container's hostname in lowercase, by which other tasks find it. It is set with `addresses`."""
+    """The container's hostname in lowercase, by which other tasks find it. It is set with
+    `addresses`.
+    """
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property

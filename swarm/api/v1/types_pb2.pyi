@@ -72,8 +72,8 @@ class Meta(_message.Message):
     created_at_ns: _builtins.int
     updated_at_ns: _builtins.int
     spec_version: _builtins.int
-    """The version at which the spec last changed, for nodes and the cluster. Their `version` also rises
-    when a node reports something.
+    """The version at which the spec last changed, for nodes and the cluster. Their `version` also
+    rises when a node reports something.
     """
     def __init__(
         self,

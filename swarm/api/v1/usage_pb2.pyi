@@ -115,8 +115,8 @@ Global___MeasureResponse: _TypeAlias = MeasureResponse  # noqa: Y015
 
 @_typing.final
 class UsageSeries(_message.Message):
-    """Each list has a point for every 30 seconds of up to an hour, newest first. NaN is a gap. The points
-    have no times, so the clocks of the nodes needn't agree.
+    """Each list has a point for every 30 seconds of up to an hour, newest first. NaN is a gap. The
+    points have no times, so the clocks of the nodes needn't agree.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

@@ -134,7 +134,9 @@ class Volume(_message.Message):
     is_lost: _builtins.bool
     """True if replicas wait for this data, but its node is down or was removed. Managers set this."""
     size_bytes: _builtins.int
-    """The size at the latest measurement, if there is one. Listing a volume makes its node measure it."""
+    """The size at the latest measurement, if there is one. Listing a volume makes its node measure
+    it.
+    """
     alias: _builtins.str
     """For an anonymous volume, managers set the name that users know, such as "blog_redis:/data", the
     name of its service, and that service's stack. The service may be removed.

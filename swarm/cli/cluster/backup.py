@@ -200,13 +200,13 @@ def restore(
             location=location,
             environment=to_map(read_env_files(env_file, session.environment)),
             backup_id=backup_id,
-            is_rehearsal=rehearse,
+            is_test_restore=rehearse,
             without_images=no_images,
         )
         answer = session.client.daemon.restore(_restore_requests(file, settings))
     _describe_restore(answer)
     if rehearse:
-        _describe_rehearsal(session.client)
+        _describe_test_restore(session.client)
     else:
         click.echo(
             "Keep the old managers switched off. Find nodes that are down with 'swarmctl node ls', "
@@ -250,12 +250,12 @@ def _describe_restore(answer: api.RestoreResponse) -> None:
         print_warnings([f"These images weren't restored: {names}. Build or load them again."])
 
 
-def _describe_rehearsal(client: Client) -> None:
+def _describe_test_restore(client: Client) -> None:
     click.echo(
-        "This is a rehearsal. It only reads the backup targets, starts no job, tells no channel, "
+        "This is a test restore. It only reads the backup targets, starts no job, tells no channel, "
         "and can't reach the living cluster's nodes.\nBut your services do run here with their "
         "real secrets. They can send mail, and reach whatever this machine can reach.\n"
-        "To end the rehearsal, run `swarmctl leave --force`."
+        "To end the test restore, run `swarmctl leave --force`."
     )
     services = (view.service for view in client.services.list())
     if names := sorted(row.name for row in services if row.run_skipped or is_scheduled(row)):

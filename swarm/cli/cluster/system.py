@@ -78,8 +78,8 @@ def _swarm_lines(swarm: Json) -> list[str]:
     if swarm["Error"]:
         lines.append(f"  Error: {swarm['Error']}")
     lines.append(f"  Is Manager: {str(swarm['ControlAvailable']).lower()}")
-    if swarm.get("Rehearsal"):
-        lines.append("  Rehearsal: true (end it with `swarmctl leave --force`)")
+    if swarm.get("TestRestore"):
+        lines.append("  Test restore: true (end it with `swarmctl leave --force`)")
     cluster = swarm.get("Cluster")
     if cluster is not None:
         spec = cluster["Spec"]

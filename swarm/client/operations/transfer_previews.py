@@ -71,7 +71,7 @@ def describe_services(parts: Iterable[api.TransferView], what_happens: str) -> l
 
 
 def advise_switching_off(client: Client, hostnames: Iterable[str]) -> str:
-    if client.cluster.get().cluster.is_rehearsal:
+    if client.cluster.get().cluster.is_test_restore:
         return "The living cluster's nodes keep their volumes, and can keep running."
     return (
         f"Switch {join_names(sorted(set(hostnames)))} off first. If a machine is only cut off, its "

@@ -73,7 +73,7 @@ def _send_request(request: api.PlannedChange, client: Client) -> None:
 
 
 def _describe_in_words(*notes: str, warnings: Sequence[str] = ()) -> Json:
-    """Return the plan of a change that managers can't rehearse."""
+    """Return the plan of a change that managers can't try in a dry run."""
     return plan_to_json(api.PlanResponse(notes=notes, warnings=warnings)) | {"Changes": True}
 
 

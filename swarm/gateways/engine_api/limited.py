@@ -91,14 +91,14 @@ def _inspect_config(request: Request) -> Json:
     return config_to_json(_find_config(request))
 
 
-def _refuse_in_rehearsal(request: Request) -> None:
+def _refuse_in_test_restore(request: Request) -> None:
     """Keep the certificate service from taking its lease, without which it orders nothing."""
-    if request.client.cluster.get().cluster.is_rehearsal:
-        raise ForbiddenError("This cluster is a rehearsal, so it orders no certificates.")
+    if request.client.cluster.get().cluster.is_test_restore:
+        raise ForbiddenError("This cluster is a test restore, so it orders no certificates.")
 
 
 def _create_config(request: Request) -> Response:
-    _refuse_in_rehearsal(request)
+    _refuse_in_test_restore(request)
     configs, spec = request.client.configs, codec.from_json(api.ConfigSpec, request.body)
     with _creating:
         count = sum(is_certificate_config(config.spec) for config in configs.list_certificates())
@@ -107,7 +107,7 @@ def _create_config(request: Request) -> Response:
 
 
 def _update_config(request: Request) -> None:
-    _refuse_in_rehearsal(request)
+    _refuse_in_test_restore(request)
     config, spec = _find_config(request), codec.from_json(api.ConfigSpec, request.body)
     certificate_configs.check_update(spec)
     request.client.configs.update(config.id, request.get_int("version"), spec)

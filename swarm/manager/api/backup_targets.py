@@ -145,7 +145,7 @@ class BackupTargetMethods(ControlRequests):
 
     async def _probe_target(self, target: api.BackupTarget) -> None:
         """Raise InvalidRequest unless the target's address, keys and password work."""
-        await self._read_repository(target, PROBE_REPOSITORY, create=not self.store.is_rehearsal)
+        await self._read_repository(target, PROBE_REPOSITORY, create=not self.store.is_test_restore)
 
     async def _read_stack(self, stack: str, target_name: str) -> stack_backups.Found:
         origins = stack_backups.find_origins(self.store, stack, target_name)

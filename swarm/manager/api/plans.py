@@ -10,17 +10,17 @@ from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests import rights
-from swarm.manager.rehearsals import Rehearsals
+from swarm.manager.dry_runner import DryRunner
 
 
 @dataclass
 class PlanMethods(ControlRequests):
-    rehearsals: Rehearsals
+    dry_runner: DryRunner
 
     async def Plan(self, request: api.PlanRequest, context: CallContext) -> api.PlanResponse:
         await self.read(context)
-        ids, user = self.rehearsals.ids, rights.user_of(self.store, context.caller)
-        return await self.rehearsals.run_on_copy(
+        ids, user = self.dry_runner.ids, rights.user_of(self.store, context.caller)
+        return await self.dry_runner.run_on_copy(
             lambda store, is_awaited: plan(
                 store, request.changes, ids, time.time_ns(), is_awaited, user
             )
@@ -30,7 +30,7 @@ class PlanMethods(ControlRequests):
         self, request: api.ExplainRequest, context: CallContext
     ) -> api.ExplainResponse:
         await self.read(context)
-        return await self.rehearsals.run_on_copy(
+        return await self.dry_runner.run_on_copy(
             lambda store, _: explain(store, request, time.time_ns())
         )
 
@@ -38,5 +38,5 @@ class PlanMethods(ControlRequests):
         self, request: api.DrillRequest, context: CallContext
     ) -> AsyncIterator[api.DrillResponse]:
         await self.read(context)
-        async for response in self.rehearsals.run_drill(request):
+        async for response in self.dry_runner.run_drill(request):
             yield response

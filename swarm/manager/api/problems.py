@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.manager.alerts.monitor import ProblemMonitor
+from swarm.manager.alerts.sender import check_url, send_message
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.attention.monitor import ProblemMonitor
-from swarm.manager.attention.sender import check_url, send_message
-from swarm.manager.core.attention.problems import DRILL, kind_of
+from swarm.manager.core.alerts.problems import DRILL, kind_of
 from swarm.manager.core.controlapi import channels, resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import redacted

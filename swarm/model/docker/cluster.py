@@ -104,8 +104,8 @@ def info_to_json(
     if view is not None:
         shown |= {"Nodes": view.nodes, "Managers": view.managers}
         shown["Cluster"] = cluster_to_json(view.cluster, tls_info)
-        if view.cluster.is_rehearsal:
-            shown["Rehearsal"] = True
+        if view.cluster.is_test_restore:
+            shown["TestRestore"] = True
     return shown
 
 

@@ -120,7 +120,7 @@ def await_backups(node: Node) -> None:
         until(is_idle, 2 * WAIT_S, "no backup runs")
 
 
-def test_applications_return_in_a_rehearsal_and_after_a_loss(tmp_path: Path) -> None:
+def test_applications_return_in_a_test_restore_and_after_a_loss(tmp_path: Path) -> None:
     names = ["n1", "n2", "spare", "new", "outside"]
     with (
         use_machines(installed_machines(names)) as (n1, n2, spare, new, outside),
@@ -144,9 +144,9 @@ def test_applications_return_in_a_rehearsal_and_after_a_loss(tmp_path: Path) -> 
         assert "off first" not in output
         runs = outside.read_log("jobs").count("blog_mailer@n")
         check_stacks(spare)
-        assert "Rehearsal: true" in run(spare, "swarmctl info")
+        assert "Test restore: true" in run(spare, "swarmctl info")
         assert "orders no certificates" in run(spare, TAKE_LEASE)
-        assert "rehearsal" in run(spare, "! swarmctl cluster backup")
+        assert "test restore" in run(spare, "! swarmctl cluster backup")
         until(lambda: outside.read_log("jobs").count("blog_mailer@n") > runs, 2 * WAIT_S, "a run")
         assert "spare" not in run(n1, "swarmctl node ls")
         check_stacks(n1)

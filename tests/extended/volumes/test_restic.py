@@ -330,7 +330,7 @@ async def test_half_created_repository_gets_the_password(tmp_path: Path):
         await steps.open_restic(PASSWORD).check_access()
 
 
-async def test_rehearsal_writes_nothing(steps: Steps, volumes: dict[str, Path]):
+async def test_a_test_restore_writes_nothing(steps: Steps, volumes: dict[str, Path]):
     backup = (await steps.back_up(volumes)).backup
     # A folder's mtime also shows a lock that has come and gone.
     paths = [*(steps.folder / "repository").rglob("*")]

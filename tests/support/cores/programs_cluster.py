@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.client.operations.service_states import ServiceState
 from swarm.manager.api.views import service_view, task_view
-from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi import stack
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node

@@ -1,7 +1,7 @@
 """A small cluster that deploys good and bad releases of one stack, and the specs for it."""
 
 from swarm import api
-from swarm.manager.core.attention.problems import problems_of_service
+from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi import (
     canaries,
     objects,

@@ -1,7 +1,7 @@
 """Start backups, restores and moves in a `SmallCluster`, and play the agents' part in them."""
 
 from swarm import api
-from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi import backup_targets, objects, transfers
 from swarm.manager.core.controlapi.stack_backups import Origin, find_origins, new_stack_backup
 from swarm.manager.core.controlapi.stack_restores import new_stack_restore

@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.client.operations.stacks import deploy_request
 from swarm.gateways.dashboard.definitions import read_pasted_stack
-from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi import releases, stack
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store, is_down

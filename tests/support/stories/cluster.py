@@ -138,7 +138,7 @@ class StoryCluster(Cluster):
     def back_up(self) -> list:
         return list(self.store.snapshot(self.store.applied_index, 1, api.ConfState()).pieces())
 
-    def restore_elsewhere(self, backup: list, *, is_rehearsal: bool) -> StoryCluster:
+    def restore_elsewhere(self, backup: list, *, is_test_restore: bool) -> StoryCluster:
         """Return a copy of the cluster on a spare machine, which reaches only the targets."""
         # The two clusters must make different ids.
         copy = StoryCluster(workers=0, seed=self.new_number())
@@ -146,7 +146,7 @@ class StoryCluster(Cluster):
         copy._number = 10**6 * copy.scenario.seed
         copy.skip_time(self.now)
         copy.restore(backup)
-        cluster = copy_with(copy.store.cluster(), is_rehearsal=is_rehearsal)
+        cluster = copy_with(copy.store.cluster(), is_test_restore=is_test_restore)
         copy.commit(objects.replace(cluster, ""))
         return copy
 

@@ -390,12 +390,12 @@ class Story(RuleBasedStateMachine):
         self.cancel_transfers()
 
     @precondition(lambda story: story.world.repositories.history)
-    @command(commands_ago=st.integers(0, 5), is_rehearsal=FLAG)
-    def restore_a_copy(self, commands_ago, is_rehearsal):
+    @command(commands_ago=st.integers(0, 5), is_test_restore=FLAG)
+    def restore_a_copy(self, commands_ago, is_test_restore):
         """Restore the cluster and its volumes on a spare machine."""
         backup, _ = self.cluster_backups[-1 - commands_ago :][0]
-        self.copy = self.world.restore_elsewhere(backup, is_rehearsal=is_rehearsal)
-        self.is_rehearsal = is_rehearsal
+        self.copy = self.world.restore_elsewhere(backup, is_test_restore=is_test_restore)
+        self.is_test_restore = is_test_restore
         self._transfer_in_copy(api.TRANSFER_KIND_RESTORE)
 
     @precondition(lambda story: story.copy)
@@ -412,7 +412,9 @@ class Story(RuleBasedStateMachine):
                 asked = api.CreateTransferRequest(kind=kind, volume=one.name, node=one.node_id)
                 copy.client.transfers.create(asked)
         copy.wait(_SETTLE_S)
-        assert not (self.is_rehearsal and history[before:]), "a rehearsal has written to a target"
+        assert not (self.is_test_restore and history[before:]), (
+            "a test restore has written to a target"
+        )
         self.backups.note_foreign(history[before:])
 
     # Nodes

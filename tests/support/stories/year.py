@@ -6,7 +6,7 @@ from hashlib import sha256
 from simulator.world.agent_checks import CONFIG_MARK
 from simulator.world.containers import JOB_IMAGE, Volume
 from swarm import api
-from swarm.manager.core.attention import problems
+from swarm.manager.core.alerts import problems
 from swarm.manager.core.controlapi import images
 from swarm.manager.core.store.kinds import KINDS
 from tests.support.stories.cluster import DAY_S, StoryCluster

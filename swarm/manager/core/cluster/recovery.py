@@ -56,8 +56,8 @@ class Restore:
     # The name of the target that the backup was read from, and its place and keys as they are now.
     # Without a location, its folder is on the new node.
     target: api.BackupTarget | None = None
-    # If set, the cluster becomes a rehearsal with this root.
-    rehearsal_root: NewRoot | None = None
+    # If set, the cluster becomes a test restore with this root.
+    test_restore_root: NewRoot | None = None
 
 
 def choose_backup(found: Sequence[api.VolumeBackup], reference: str) -> api.VolumeBackup:
@@ -142,8 +142,8 @@ def new_cluster(
     restore = restore or Restore()
     cluster = copy_with(_next_incarnation(cluster, now_ns), restored_from=restore.backup_id)
     changed_by_id = {row.id: row for row in _ask_for_marks(store)}
-    if restore.rehearsal_root is not None:
-        cluster = _with_own_root(cluster, restore.rehearsal_root)
+    if restore.test_restore_root is not None:
+        cluster = _with_own_root(cluster, restore.test_restore_root)
         nodes = (changed_by_id.get(row.id, row) for row in store.nodes())
         changed_by_id = {row.id: _as_unreachable(row, now_ns) for row in nodes}
         transaction.changes.extend(_silence(store, now_ns))
@@ -221,8 +221,8 @@ def _next_incarnation(cluster: api.Cluster, now_ns: int) -> api.Cluster:
 
 
 def _with_own_root(cluster: api.Cluster, root: NewRoot) -> api.Cluster:
-    """Return the rehearsal's row. With an unrelated root, neither cluster accepts the other."""
-    changed = copy_with(cluster, is_rehearsal=True, root_certificate_pem=root.certificate_pem)
+    """Return the test restore's row. With an unrelated root, neither cluster accepts the other."""
+    changed = copy_with(cluster, is_test_restore=True, root_certificate_pem=root.certificate_pem)
     changed.ClearField("former_roots")
     changed.secrets.root_key_pem = root.key_pem
     changed.secrets.worker_token = root.worker_token
@@ -243,7 +243,7 @@ def _as_unreachable(node: api.Node, now_ns: int) -> api.Node:
 
 
 def _silence(view: View, now_ns: int) -> Iterator[api.Change]:
-    """Yield the changes that keep the rehearsal from doing the living cluster's work again."""
+    """Yield the changes that keep the test restore from doing the living cluster's work again."""
     for channel in view.rows(api.Channel):
         yield deletion_of(api.TABLE_CHANNEL, channel.id)
     for user in (user for user in view.rows(api.User) if user.tokens):
@@ -253,7 +253,7 @@ def _silence(view: View, now_ns: int) -> Iterator[api.Change]:
     for service in view.services():
         spec, changed = view.current_spec(service.id), copy_with(service, held=False)
         if is_scheduled(service):
-            runs.stop_run(changed, "this cluster is a rehearsal", now_ns)
+            runs.stop_run(changed, "this cluster is a test restore", now_ns)
         elif is_job(spec) or is_migration(view, service) or _writes_to_shared_volume(spec):
             changed.run_skipped = True
         else:

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_repository
-from swarm.manager.core.transfers.obstacles import REHEARSAL
+from swarm.manager.core.transfers.obstacles import TEST_RESTORE
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict, has_ended
 
 
@@ -29,8 +29,8 @@ def choose_pruned(
 ) -> list[api.VolumeBackup]:
     """Return the backups that the request deletes, or raise InvalidRequest."""
     target, repository = origin
-    if view.is_rehearsal:
-        raise FailedPrecondition(REHEARSAL)
+    if view.is_test_restore:
+        raise FailedPrecondition(TEST_RESTORE)
     for row in view.find(api.Transfer, by_repository, (target.id, repository)):
         if not has_ended(row):
             raise FailedPrecondition(describe_conflict(row))

@@ -13,7 +13,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.transfers import backups
-from swarm.manager.core.transfers.obstacles import REHEARSAL
+from swarm.manager.core.transfers.obstacles import TEST_RESTORE
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.coverage import target_of_last
@@ -69,8 +69,8 @@ def new_stack_backup(
 ) -> Sequence[api.Transfer]:
     """Return the rows of a stack's backup. A part that can't start fails later, by itself."""
     stack = request.stack
-    if view.is_rehearsal:
-        raise FailedPrecondition(REHEARSAL)
+    if view.is_test_restore:
+        raise FailedPrecondition(TEST_RESTORE)
     groups = list(islice(groups_of_stack(view, stack), SET_PARTS_MAX + 1))
     if not groups:
         raise InvalidRequest(

@@ -84,7 +84,7 @@ class Schedules(Controller):
             return
         service = copy_with(old)
         runs.end_if_over(view, service, ctx.now_ns)
-        if view.is_rehearsal:
+        if view.is_test_restore:
             # Only `service run` starts the job, because the living cluster follows the schedule.
             service.schedule.expression, service.schedule.next_ns = "", 0
         if has_times(service.schedule):

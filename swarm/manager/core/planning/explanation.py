@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.attention.problems import (
+from swarm.manager.core.alerts.problems import (
     TASKS,
     kind_of,
     problems_of_node,
@@ -120,9 +120,9 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
 
 def _describe_last_change(view: View, service: api.Service) -> str:
     """Say why the service doesn't run what was last deployed, or return an empty string."""
-    if service.run_skipped and view.is_rehearsal:
+    if service.run_skipped and view.is_test_restore:
         start = f"swarmctl service update --force {service.name}"
-        return f"This rehearsal has left the service out. To start it, run `{start}`."
+        return f"This test restore has left the service out. To start it, run `{start}`."
     if service.run_skipped:
         return "A rollback of its stack has restored this job, and didn't run it again."
     # A canary that needs the user is among the problems.

@@ -207,10 +207,10 @@ class View(ABC):
         return cluster.incarnation if cluster is not None else 0
 
     @property
-    def is_rehearsal(self) -> bool:
+    def is_test_restore(self) -> bool:
         """True if the cluster is a restored copy that must leave the living one alone."""
         cluster = self.cluster()
-        return cluster is not None and cluster.is_rehearsal
+        return cluster is not None and cluster.is_test_restore
 
     def manager_nodes(self) -> Collection[api.Node]:
         return self.find(api.Node, by_role, api.NODE_ROLE_MANAGER)

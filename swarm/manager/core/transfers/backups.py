@@ -83,7 +83,7 @@ def start_if_due(ctx: PassContext, record_id: str, groups_by_stack: GroupsByStac
 def _follows_plan(ctx: PassContext, record: api.VolumeRecord) -> bool:
     """Return True if the data is to be backed up. If that is news, record it and return False."""
     view, spec = ctx.draft, find_lead_writer(ctx.draft, record)
-    is_planned = policy_of_data(view, record, spec) is not None and not view.is_rehearsal
+    is_planned = policy_of_data(view, record, spec) is not None and not view.is_test_restore
     planned_at_ns = record.backup.planned_at_ns
     if is_planned and planned_at_ns:
         return True
@@ -127,7 +127,7 @@ def start_state_backup_if_due(ctx: PassContext, target_id: str) -> int | None:
     """Back up the cluster's state if its time has come. Otherwise return when to look again."""
     view, now_ns = ctx.draft, ctx.now_ns
     target, policy = default_target(view), policy_of(view, api.ServiceSpec())
-    if target is None or policy is None or target.id != target_id or view.is_rehearsal:
+    if target is None or policy is None or target.id != target_id or view.is_test_restore:
         return None
     if view.has_changed(target) or not all(map(has_ended, transfers_of(view, STATE_REPOSITORY))):
         return None

@@ -25,7 +25,7 @@ from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_backup, is_copy, is_in_place, is_running
 from swarm.model.volumes import bound_folder, is_folder, writable_sources
 
-REHEARSAL = "This cluster is a rehearsal, so it writes to no backup target."
+TEST_RESTORE = "This cluster is a test restore, so it writes to no backup target."
 _REASONS_SHOWN = 3
 
 
@@ -67,8 +67,8 @@ def _has_sibling_on(view: View, transfer: api.Transfer, node_id: str) -> bool:
 
 
 def _list_obstacles(view: View, nodes: NodeSet, transfer: api.Transfer) -> Iterator[str]:
-    if is_backup(transfer) and view.is_rehearsal:
-        yield REHEARSAL
+    if is_backup(transfer) and view.is_test_restore:
+        yield TEST_RESTORE
     if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
         yield from _check_node(view, transfer.node_id, "reads the state")
         if all(member.node_id != transfer.node_id for member in view.voters()):

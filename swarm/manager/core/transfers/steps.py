@@ -165,7 +165,7 @@ class _Steps:
             prepare.use = api.REPOSITORY_USE_RESTORE
             if transfer.kind == api.TRANSFER_KIND_BACKUP:
                 prepare.use, prepare.last_backup_id = api.REPOSITORY_USE_BACKUP, self._last_id
-            elif self.view.is_rehearsal or self._has_made_repository:
+            elif self.view.is_test_restore or self._has_made_repository:
                 prepare.use = api.REPOSITORY_USE_READ
             yield self._step(transfer.manager_node_id, prepare_repository=prepare)
             return

@@ -158,7 +158,7 @@ def _list_complaints(
         reason = f"the target {name} is on the same node"
         remedy = f"Run `swarmctl volume move {coverage.alias}`."
         yield f"The {what} can't be backed up, because {reason}. {remedy}", True
-    is_scheduled = policy.schedule and status.planned_at_ns and not view.is_rehearsal
+    is_scheduled = policy.schedule and status.planned_at_ns and not view.is_test_restore
     since_ns = max(status.planned_at_ns, status.last.taken_at_ns)
     if is_scheduled and not _is_recent(since_ns, policy.schedule, now_ns):
         command = f"volume backup {coverage.alias}" if coverage.name else "cluster backup"

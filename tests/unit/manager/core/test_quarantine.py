@@ -3,8 +3,8 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.allocator.revision import same_revision
-from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.rebalance import Rebalancer

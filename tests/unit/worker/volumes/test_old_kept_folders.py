@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 from swarm import api
 from swarm.host.trees import tree_bytes
-from swarm.manager.core.attention.problems import problems_of_node
+from swarm.manager.core.alerts.problems import problems_of_node
 from swarm.manager.core.store import Store
 from swarm.model.units import NS_PER_HOUR
 from swarm.worker.runtime.port import Identity

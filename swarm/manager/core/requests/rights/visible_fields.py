@@ -96,7 +96,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.BackupTarget: "id meta name is_default",
     api.ClusterView: "cluster managers nodes leader_node_id",
     api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network "
-    "is_rehearsal",
+    "is_test_restore",
     api.NodeView: "node manager volumes_to_move",
     api.Node: "id meta spec description status role certificate_pem number",
     api.NodeDescription: "hostname platform resources engine images volumes data_path port_faults "

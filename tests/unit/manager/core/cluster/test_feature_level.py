@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.attention.problems import problems_of_cluster
+from swarm.manager.core.alerts.problems import problems_of_cluster
 from swarm.manager.core.controlapi import node, objects
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import snapshot

@@ -7,7 +7,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.api.tasks import TaskMethods
-from swarm.manager.core.attention.problems import problems_of_cluster
+from swarm.manager.core.alerts.problems import problems_of_cluster
 from swarm.manager.core.cluster import root_rotation
 from swarm.manager.core.controlapi import objects, roots, stolen
 from swarm.manager.core.errors import InvalidRequest

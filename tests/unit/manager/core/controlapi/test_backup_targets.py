@@ -146,9 +146,9 @@ def test_prune_keeps_the_series_that_data_continues(cluster) -> None:
         prune(view, found=())
 
 
-def test_nothing_is_pruned_in_a_rehearsal_or_a_restore(cluster) -> None:
-    with pytest.raises(InvalidRequest, match="rehearsal"):
-        prune(with_rows(cluster.store, copy_with(cluster.store.cluster(), is_rehearsal=True)))
+def test_nothing_is_pruned_in_a_test_restore_or_a_restore(cluster) -> None:
+    with pytest.raises(InvalidRequest, match="test restore"):
+        prune(with_rows(cluster.store, copy_with(cluster.store.cluster(), is_test_restore=True)))
     restore = api.Transfer(id="t", kind=api.TRANSFER_KIND_RESTORE, volumes=["data"])
     restore.target_id, restore.repository = find(cluster).id, "g_db"
     with pytest.raises(InvalidRequest, match="restore"):

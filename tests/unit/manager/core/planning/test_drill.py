@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.attention.problems import problems_of_drill
+from swarm.manager.core.alerts.problems import problems_of_drill
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store

@@ -133,10 +133,10 @@ def test_volume_waits_for_the_night_when_its_backups_resume(blog) -> None:
     assert finish_backups(blog) == EVERYTHING
 
 
-@pytest.mark.parametrize("reason", ["rehearsal", "manual", "removed"])
+@pytest.mark.parametrize("reason", ["test restore", "manual", "removed"])
 def test_no_backup_is_attempted_without_a_plan(blog, reason: str) -> None:
-    if reason == "rehearsal":
-        blog.propose(lambda draft: draft.replace(copy_with(draft.cluster(), is_rehearsal=True)))
+    if reason == "test restore":
+        blog.propose(lambda draft: draft.replace(copy_with(draft.cluster(), is_test_restore=True)))
     elif reason == "manual":
         blog.change_target(schedule="manual")
     else:

@@ -479,14 +479,14 @@ def test_restore_adds_no_key_to_a_repository_that_may_be_swapped(blog) -> None:
     assert uses == {api.REPOSITORY_USE_READ}
 
 
-def test_rehearsal_writes_to_no_target(blog) -> None:
+def test_a_test_restore_writes_to_no_target(blog) -> None:
     blog.back_up()
-    cluster = copy_with(blog.store.cluster(), is_rehearsal=True)
+    cluster = copy_with(blog.store.cluster(), is_test_restore=True)
     blog.propose(lambda draft: draft.replace(cluster))
     skip_hours(blog, 48)
     assert not blog.list_steps()
     for request in (blog.begin_backup, lambda: begin(blog, "backup", "g_data")):
-        with pytest.raises(InvalidRequest, match="rehearsal"):
+        with pytest.raises(InvalidRequest, match="test restore"):
             request()
     blog.begin_restore()
     uses = {step.prepare_repository.use for _, step in blog.list_steps()}

@@ -123,12 +123,14 @@ def test_only_a_stack_with_several_parts_has_gates() -> None:
     assert (status.last.HasField("part"), status.warning) == (False, "")
 
 
-@pytest.mark.parametrize("is_rehearsal", [True, False])
-def test_restore_from_another_cluster_adds_a_key(is_rehearsal: bool) -> None:
+@pytest.mark.parametrize("is_test_restore", [True, False])
+def test_restore_from_another_cluster_adds_a_key(is_test_restore: bool) -> None:
     blog = with_services()
-    blog.propose(lambda draft: draft.replace(copy_with(draft.cluster(), is_rehearsal=is_rehearsal)))
+    blog.propose(
+        lambda draft: draft.replace(copy_with(draft.cluster(), is_test_restore=is_test_restore))
+    )
     begin(blog, "restore", "g_data", [api.VolumeBackup(id="b", volumes=["g_data"])])
-    use = api.REPOSITORY_USE_READ if is_rehearsal else api.REPOSITORY_USE_RESTORE
+    use = api.REPOSITORY_USE_READ if is_test_restore else api.REPOSITORY_USE_RESTORE
     assert step_at(blog, "prepare_repository").use == use
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import (
     judge_coverage,

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.attention.problems import problems_of_service
+from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.cluster import recovery
 from swarm.manager.core.controlapi import node as nodes
 from swarm.manager.core.controlapi.volumes import with_records

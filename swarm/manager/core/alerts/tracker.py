@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarm import api
-from swarm.manager.core.attention import problems
+from swarm.manager.core.alerts import problems
 from swarm.manager.core.orchestrator.health_criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down

@@ -1,4 +1,4 @@
-"""Sends the messages that the outbox writes, and stores that it has."""
+"""Sends the notifications that the core writes, and records each result."""
 
 import asyncio
 import logging
@@ -8,10 +8,10 @@ from contextlib import suppress
 
 from swarm import api
 from swarm.host.background import Background
-from swarm.manager.attention.monitor import ProblemMonitor
-from swarm.manager.attention.sender import send_message
-from swarm.manager.core.attention.outbox import Message, Outbox
-from swarm.manager.core.attention.problems import DRILL, problem_without_leader
+from swarm.manager.alerts.monitor import ProblemMonitor
+from swarm.manager.alerts.sender import send_message
+from swarm.manager.core.alerts.notifications import Message, Notifications
+from swarm.manager.core.alerts.problems import DRILL, problem_without_leader
 from swarm.manager.core.controlapi import objects
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
@@ -29,7 +29,7 @@ class Notifier:
         self._manager = manager
         self._monitor = monitor
         self._background = background
-        self._outbox, self._own_outbox = Outbox(), Outbox()
+        self._notifications, self._own_notifications = Notifications(), Notifications()
         # Nothing can be stored without a leader, so these rows record what this manager has said.
         self._own_row_by_id: dict[str, api.Channel] = {}
         self._leaderless_since_ns = 0
@@ -49,7 +49,7 @@ class Notifier:
         # While a node is down, the drill no longer sees the services that are down with it.
         unknown = [DRILL] if drill is None or drill.has_down_nodes else []
         for channel in self._manager.store.rows(api.Channel):
-            self._start_message(self._outbox, channel, problems, self._commit_row, unknown)
+            self._start_message(self._notifications, channel, problems, self._commit_row, unknown)
 
     def _report_leaderless(self) -> None:
         problems: list[api.Problem] = []
@@ -63,11 +63,11 @@ class Notifier:
         for stored in self._manager.store.rows(api.Channel):
             blank = api.Channel(id=stored.id, name=stored.name, url=stored.url)
             channel = self._own_row_by_id.get(stored.id, blank)
-            self._start_message(self._own_outbox, channel, problems, self._keep_row)
+            self._start_message(self._own_notifications, channel, problems, self._keep_row)
 
     def _start_message(
         self,
-        outbox: Outbox,
+        notifications: Notifications,
         channel: api.Channel,
         problems: Sequence[api.Problem],
         save_row: _SaveRow,
@@ -75,17 +75,19 @@ class Notifier:
     ) -> None:
         if channel.id in self._busy_channel_ids:
             return
-        if message := outbox.write_message(channel, problems, time.time_ns(), unknown_kinds):
+        if message := notifications.write_message(channel, problems, time.time_ns(), unknown_kinds):
             self._busy_channel_ids.add(channel.id)
-            self._background.spawn(self._deliver(outbox, message, save_row))
+            self._background.spawn(self._deliver(notifications, message, save_row))
 
-    async def _deliver(self, outbox: Outbox, message: Message, save_row: _SaveRow) -> None:
+    async def _deliver(
+        self, notifications: Notifications, message: Message, save_row: _SaveRow
+    ) -> None:
         channel = message.channel
         try:
             error = await send_message(channel.url, message.title, message.body, message.kind)
             if error:
                 log.warning("no message was sent to channel %s: %s", channel.name, error)
-            row = outbox.record_result(message, error, time.time_ns())
+            row = notifications.record_result(message, error, time.time_ns())
             if row != channel:
                 await save_row(row)
         finally:

@@ -17,7 +17,7 @@ _Answer = TypeVar("_Answer")
 IsAwaited = Callable[[], bool]
 
 
-class Rehearsals:
+class DryRunner:
     """Runs one job at a time, to limit memory use.
 
     Jobs slow down the event loop, so each is followed by a pause as long as the job itself.
@@ -29,14 +29,14 @@ class Rehearsals:
         self.ids: Ids = RandomIds(random.SystemRandom().getrandbits)
 
     async def run_on_copy(self, work: Callable[[Store, IsAwaited], _Answer]) -> _Answer:
-        """Run `work` on a copy of the store as it is when the job's turn has come."""
+        """Run `work` on a copy of the store as it is when the job starts."""
 
         def prepare() -> Callable[[IsAwaited], _Answer]:
             store = self._manager.store
             image = store.snapshot(store.applied_index, 0, api.ConfState())
             return lambda is_awaited: work(Store.from_image(image), is_awaited)
 
-        return await self._run_in_turn(prepare)
+        return await self._run_alone(prepare)
 
     async def run_drill(self, request: api.DrillRequest) -> AsyncIterator[api.DrillResponse]:
         """Yield the drill's overview, and then each loss. Other jobs can run between two losses."""
@@ -45,11 +45,11 @@ class Rehearsals:
         )
         yield drill.overview
         for loss in drill.losses:
-            tried = await self._run_in_turn(lambda loss=loss: partial(drill.try_loss, loss))
+            tried = await self._run_alone(lambda loss=loss: partial(drill.try_loss, loss))
             yield api.DrillResponse(losses=[tried])
 
-    async def _run_in_turn(self, prepare: Callable[[], Callable[[IsAwaited], _Answer]]) -> _Answer:
-        """Wait for a turn, call `prepare` on the event loop, and run its result in a thread."""
+    async def _run_alone(self, prepare: Callable[[], Callable[[IsAwaited], _Answer]]) -> _Answer:
+        """Wait for other jobs, call `prepare` on the event loop, and run its result in a thread."""
         await self._lock.acquire()
         awaited = [True]
         running: asyncio.Future[_Answer] | None = None

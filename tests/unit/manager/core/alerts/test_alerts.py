@@ -5,9 +5,9 @@ from itertools import pairwise
 import pytest
 
 from swarm import api
-from swarm.manager.core.attention.outbox import Message, Outbox
-from swarm.manager.core.attention.problems import DRILL
-from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.alerts.notifications import Message, Notifications
+from swarm.manager.core.alerts.problems import DRILL
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.services.containers import new_container_spec
 from swarm.model.stacks.stacks import STACK_LABEL
@@ -26,7 +26,7 @@ class Listener:
         self.fail_over()
 
     def fail_over(self) -> None:
-        self.tracker, self.outbox = ProblemTracker(), Outbox()
+        self.tracker, self.notifications = ProblemTracker(), Notifications()
 
     def problems(self) -> list[api.Problem]:
         list(self.tracker.refresh(self.cluster.store, self.cluster.now_ns))
@@ -42,8 +42,8 @@ class Listener:
             each_second()
             self.cluster.pass_time(1)
             now_ns = self.cluster.now_ns
-            if message := self.outbox.write_message(self.channel, self.problems(), now_ns):
-                self.channel = self.outbox.record_result(message, self.error, now_ns)
+            if message := self.notifications.write_message(self.channel, self.problems(), now_ns):
+                self.channel = self.notifications.record_result(message, self.error, now_ns)
                 bodies.append(message.body)
         return bodies
 
@@ -159,10 +159,10 @@ def test_only_lasting_token_without_successor_expires(cluster, ops):
 
 
 def list_sending_times(problems_at) -> list[int]:
-    outbox, channel, sent_at = Outbox(), api.Channel(id="ops"), []
+    notifications, channel, sent_at = Notifications(), api.Channel(id="ops"), []
     for second in range(3 * 3600):
-        if message := outbox.write_message(channel, problems_at(second), second * SECOND):
-            channel = outbox.record_result(message, "", second * SECOND)
+        if message := notifications.write_message(channel, problems_at(second), second * SECOND):
+            channel = notifications.record_result(message, "", second * SECOND)
             sent_at.append(second)
     return sent_at
 
@@ -198,16 +198,16 @@ def test_outage_is_reported_after_a_channel_comes_back(cluster, ops):
 
 
 def test_event_that_ends_before_its_message_is_still_sent():
-    outbox, channel = Outbox(), api.Channel(id="ops")
-    assert not outbox.write_message(channel, [api.Problem(id="run:job", episode=1)], 0)
-    assert outbox.write_message(channel, [], 10 * SECOND).past[0].id == "run:job"
+    notifications, channel = Notifications(), api.Channel(id="ops")
+    assert not notifications.write_message(channel, [api.Problem(id="run:job", episode=1)], 0)
+    assert notifications.write_message(channel, [], 10 * SECOND).past[0].id == "run:job"
 
 
 def test_finding_is_not_resolved_before_a_new_leader_drills():
-    outbox = Outbox()
+    notifications = Notifications()
     channel = api.Channel(id="ops", notices=[api.Notice(problem_id=f"{DRILL}:db")])
-    assert not any(outbox.write_message(channel, [], s * SECOND, [DRILL]) for s in range(30))
-    assert any(outbox.write_message(channel, [], s * SECOND) for s in range(30, 60))
+    assert not any(notifications.write_message(channel, [], s * SECOND, [DRILL]) for s in range(30))
+    assert any(notifications.write_message(channel, [], s * SECOND) for s in range(30, 60))
 
 
 def test_each_halt_of_an_update_is_reported_once(cluster, ops):
@@ -260,10 +260,10 @@ def test_message_is_cut_after_twenty_problems():
 
 
 def test_problem_that_ends_within_a_batch_is_forgotten():
-    outbox, channel = Outbox(), api.Channel(id="ops")
+    notifications, channel = Notifications(), api.Channel(id="ops")
     for second, problems in ((0, [OUTAGE]), (10, []), (20, [WARNING]), (29, [WARNING])):
-        assert not outbox.write_message(channel, problems, second * SECOND)
-    assert outbox.write_message(channel, [WARNING], 30 * SECOND) == Message(
+        assert not notifications.write_message(channel, problems, second * SECOND)
+    assert notifications.write_message(channel, [WARNING], 30 * SECOND) == Message(
         channel, [WARNING], [], []
     )
 
@@ -273,15 +273,18 @@ def test_problem_that_ends_within_a_batch_is_forgotten():
     [(WARNING, 9, 10), (WARNING, 10, 100), (OUTAGE, 14, 10), (OUTAGE, 15, 100)],
 )
 def test_rate_limit_counts_the_last_hours_messages(problem, sent, due_s):
-    outbox, channel = Outbox(), api.Channel(sent_at_ns=[-3500 * SECOND] + [0] * (sent - 1))
-    due = (s for s in range(101) if outbox.write_message(channel, [problem], s * SECOND))
+    notifications, channel = (
+        Notifications(),
+        api.Channel(sent_at_ns=[-3500 * SECOND] + [0] * (sent - 1)),
+    )
+    due = (s for s in range(101) if notifications.write_message(channel, [problem], s * SECOND))
     assert next(due) == due_s
 
 
 def test_problem_that_ends_during_the_rate_limit_is_sent():
-    outbox, channel = Outbox(), api.Channel(sent_at_ns=[0] * 15)
-    assert not any(outbox.write_message(channel, [OUTAGE], s * SECOND) for s in (0, 10))
-    assert outbox.write_message(channel, [], 720 * SECOND).past == [OUTAGE]
+    notifications, channel = Notifications(), api.Channel(sent_at_ns=[0] * 15)
+    assert not any(notifications.write_message(channel, [OUTAGE], s * SECOND) for s in (0, 10))
+    assert notifications.write_message(channel, [], 720 * SECOND).past == [OUTAGE]
 
 
 def test_task_of_a_dead_node_names_its_volume_first(cluster, ops):

@@ -6,10 +6,10 @@ import time
 
 from swarm import api
 from swarm.host.background import Background
-from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.dry_runner import DryRunner
 from swarm.manager.manager import Manager
-from swarm.manager.rehearsals import Rehearsals
 
 log = logging.getLogger(__name__)
 
@@ -23,9 +23,9 @@ _DRILLED_TASKS_MAX = 5_000_000
 
 
 class ProblemMonitor:
-    def __init__(self, manager: Manager, rehearsals: Rehearsals, background: Background) -> None:
+    def __init__(self, manager: Manager, dry_runner: DryRunner, background: Background) -> None:
         self._manager = manager
-        self._rehearsals = rehearsals
+        self._dry_runner = dry_runner
         self._background = background
         self._tracker = ProblemTracker()
         self._lock = asyncio.Lock()
@@ -61,7 +61,7 @@ class ProblemMonitor:
         began, drill = time.monotonic(), api.DrillResponse()
         try:
             if len(self._manager.store.nodes()) > 1:
-                async for response in self._rehearsals.run_drill(api.DrillRequest()):
+                async for response in self._dry_runner.run_drill(api.DrillRequest()):
                     if not response.losses or response.losses[0].findings:
                         drill.MergeFrom(response)
             self._drill = drill

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.attention.problems import kind_of
+from swarm.manager.core.alerts.problems import kind_of
 from swarm.model.cluster.problems import describe_problem
 from swarm.model.limits import PROBLEMS_MAX
 from swarm.model.messages import copy_with
@@ -72,7 +72,7 @@ class _Pending:
     failures: int = 0
 
 
-class Outbox:
+class Notifications:
     """Writes the messages of one leader. With `speedup`, all waits are that many times shorter."""
 
     def __init__(self, speedup: int = 1) -> None:

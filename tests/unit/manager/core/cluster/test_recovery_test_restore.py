@@ -1,4 +1,4 @@
-"""A rehearsal does none of the living cluster's work, and can't reach its nodes."""
+"""A test restore does none of the living cluster's work, and can't reach its nodes."""
 
 import pytest
 
@@ -45,7 +45,7 @@ def restore(cluster: SmallCluster) -> None:
         member=api.Member(id="1", raft_id=1, node_id="spare"),
         node=api.Node(id="spare", spec=api.NodeSpec(availability=api.NODE_AVAILABILITY_ACTIVE)),
         now_ns=cluster.now_ns,
-        restore=recovery.Restore("backup", rehearsal_root=ROOT),
+        restore=recovery.Restore("backup", test_restore_root=ROOT),
     )
     cluster.store, cluster.index = Store.from_image(beginning.image), beginning.index
 
@@ -145,6 +145,6 @@ def test_living_nodes_and_channels_are_out_of_reach(cluster: SmallCluster) -> No
     assert describe_peer(living, store) is None
     assert not store.rows(api.Channel)
     assert not store.get(api.User, "ann").tokens
-    assert store.is_rehearsal
+    assert store.is_test_restore
     assert store.cluster().root_certificate_pem == ROOT.certificate_pem
     assert not store.cluster().former_roots

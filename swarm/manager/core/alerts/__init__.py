@@ -1,0 +1,1 @@
+"""Finds the problems that need a person, and decides when each channel is notified."""

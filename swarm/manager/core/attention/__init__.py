@@ -1,1 +1,0 @@
-"""What needs a person's attention, and which channel has been told about it."""
