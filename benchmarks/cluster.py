@@ -27,7 +27,7 @@ from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.manager.core.allocator.data_paths import why_no_networks
 from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.oci.root import unmount_below
+from swarm.worker.runtime.oci.rootfs import unmount_below
 
 T = TypeVar("T")
 

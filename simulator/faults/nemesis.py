@@ -6,10 +6,10 @@ import random
 from collections.abc import Callable
 
 from simulator.faults.agents import AgentFaults, change_allowed, change_health
+from simulator.faults.ca import CaFaults
 from simulator.faults.disks import DiskFaults
 from simulator.faults.hostile import Hostile
 from simulator.faults.new_cluster import force_new_cluster
-from simulator.faults.roots import RootFaults
 from simulator.faults.routers import RouterFaults
 from simulator.invariants import CheckedCluster
 from simulator.scenario import FLAPPING_HEALTH, HOST_ACCESS
@@ -67,7 +67,7 @@ class Nemesis:
             **self._disks.faults,
             **AgentFaults(cluster).faults,
             **RouterFaults(cluster).faults,
-            **RootFaults(cluster, self._operator, self._disks).faults,
+            **CaFaults(cluster, self._operator, self._disks).faults,
             "worker_rejoin": (5.0, self._rejoin_worker),
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from simulator.invariants.access import AccessInvariants
 from simulator.invariants.autoscaling import check_autoscaling
+from simulator.invariants.ca import CaInvariants
 from simulator.invariants.canaries import CanaryInvariants
 from simulator.invariants.causes import CauseInvariants
 from simulator.invariants.conditions import check_conditions
@@ -32,7 +33,6 @@ from simulator.invariants.rebalancing import MoveInvariants
 from simulator.invariants.refusals import RejectionInvariants
 from simulator.invariants.releases import ReleaseInvariants
 from simulator.invariants.rollbacks import RollbackInvariants
-from simulator.invariants.roots import RootInvariants
 from simulator.invariants.routers import check_start
 from simulator.invariants.schedules import ScheduleInvariants
 from simulator.invariants.states import States
@@ -79,7 +79,7 @@ class Invariants:
         self.rollbacks = RollbackInvariants(mirror)
         self.members = MemberInvariants()
         self.transfers = TransferInvariants(self.volumes, cluster)
-        self.roots = RootInvariants(cluster.machine_of)
+        self.ca = CaInvariants(cluster.machine_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
         self.access = AccessInvariants(mirror)
@@ -180,7 +180,7 @@ class Invariants:
             check.check_entry(changes)
         self.access.check_entry(changes)
         self.transfers.check_entry(changes)
-        self.roots.check_entry(changes)
+        self.ca.check_entry(changes)
         self.outages.check_entry(changes)
         self.moves.check_entry(changes)
         self.releases.check_entry(changes)
@@ -205,7 +205,7 @@ class Invariants:
         self.raft.on_turn(host, core, effects)
         self.members.on_turn(host)
         self.liveness.on_turn(host, events, effects)
-        self.roots.on_turn(host.name, store, effects)
+        self.ca.on_turn(host.name, store, effects)
         check_entries(host.name, effects)
         self.log.compare_state(host, core)
         if store.applied_index == self.log.last_index:
@@ -216,7 +216,7 @@ class Invariants:
         self.statuses.check_acks(manager, updates)
 
     def on_renewal(self, node_id: str, view: View) -> None:
-        self.roots.check_renewal(node_id, view)
+        self.ca.check_renewal(node_id, view)
 
     def on_container_start(self, disk: Containers, task_id: str) -> None:
         self.volumes.on_start(disk, task_id)
@@ -232,7 +232,7 @@ class Invariants:
         check_start(router, run, self.networks.lost_node_ids)
 
     def committed_roots(self) -> list[bytes]:
-        return self.roots.trusted
+        return self.ca.trusted
 
 
 class CheckedCluster(Cluster):

@@ -71,7 +71,7 @@ def _managers_problem(cluster: CheckedCluster, leader: ManagerHost) -> str | Non
             return f"node {node.id} is not ready"
         if cluster.machine_of(node.id).agent.free_bytes is not None:
             return f"the disk of {node.id} is still full"
-        if cluster.machine_of(node.id).roots != cluster.invariants.roots.trusted[:1]:
+        if cluster.machine_of(node.id).roots != cluster.invariants.ca.trusted[:1]:
             return f"node {node.id} trusts an old root"
         if node.role != node.spec.role:
             return f"node {node.id} does not have the role it should have"

@@ -15,9 +15,9 @@ from simulator.world.agent_checks import (
     check_row,
     check_stop,
 )
+from simulator.world.ca import can_verify
 from simulator.world.containers import Containers
 from simulator.world.loop import Restartable
-from simulator.world.roots import can_verify
 from simulator.world.volume_steps import StepRunner
 from swarm import api
 from swarm.model.networks.networks import ip_of

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from simulator.scenario import Scenario, Streams
 from simulator.trace import Trace
+from simulator.world.ca import FIRST_ROOT
 from simulator.world.containers import Behaviour, Containers, Volume
 from simulator.world.disk import Disk
 from simulator.world.load import Loads
@@ -16,7 +17,6 @@ from simulator.world.machine import ZONE, ZONES, Machine
 from simulator.world.manager_host import ManagerHost
 from simulator.world.network import Network
 from simulator.world.repositories import Repositories
-from simulator.world.roots import FIRST_ROOT
 from simulator.world.routers import Router
 from simulator.world.stories import Stories
 from swarm import api

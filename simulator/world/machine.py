@@ -24,7 +24,7 @@ from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.controlapi.node import join, new_node
 from swarm.manager.core.store import View
-from swarm.model.cluster.roots import root_id_of, trusted_roots
+from swarm.model.cluster.ca import root_id_of, trusted_roots
 from swarm.model.messages import copy_with
 from swarm.model.nodes.host_access import KINDS
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME

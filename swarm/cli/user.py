@@ -19,7 +19,7 @@ from swarm.cli.framework.verbs import inspect_command, remove_command
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
-from swarm.model.cluster.roots import root_by_id
+from swarm.model.cluster.ca import root_by_id
 from swarm.model.cluster.users import describe_rights, format_ports, role_name
 from swarm.model.docker.json_values import Json
 from swarm.model.limits import FORMER_ROOTS_MAX

@@ -15,7 +15,7 @@ from swarm import api
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.model.calls.acting import ACTS_AS, ACTS_FOR, Visitor
 from swarm.model.calls.local_calls import ACCEPTS_LOCAL
-from swarm.model.cluster.roots import MANAGERS_TRAILER, NEW_ROOT_TRAILER, ROOT_HEADER, root_id_of
+from swarm.model.cluster.ca import MANAGERS_TRAILER, NEW_ROOT_TRAILER, ROOT_HEADER, root_id_of
 
 _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),

@@ -6,9 +6,9 @@ import stat
 from collections.abc import Iterable, Iterator
 
 from swarm import api
-from swarm.compose.data_roots import NodePath
 from swarm.compose.disk import Disk, Status
 from swarm.compose.path_volumes import PathVolume
+from swarm.compose.persistent_paths import NodePath
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.sent_files import Listing, merge_listings
 from swarm.compose.stack import Stack
@@ -81,7 +81,7 @@ def _convert_mount(
 ) -> tuple[list[api.Mount], list[api.SecretReference]]:
     """Return the mounts and secrets that together show what is at and below the mount's path."""
     source = files.source_by_path[mount.source]
-    inner = [_mount_data(mount, path, root) for path, root in _list_inner(mount.source, files)]
+    inner = [_mount_data(mount, path, data) for path, data in _list_inner(mount.source, files)]
     if not isinstance(source, Listing):
         return [_mount_data(mount, mount.source, source), *inner], []
     secrets = [
@@ -98,13 +98,13 @@ def _convert_mount(
 def _list_inner(top: str, files: ProjectFiles) -> Iterator[tuple[str, NodePath | PathVolume]]:
     """Yield the paths below `top` whose data is somewhere else than that of `top`."""
     outer = files.source_by_path[top]
-    for path, root in files.root_by_path.items():
+    for path, data in files.data_by_path.items():
         if path == top or not is_inside(path, top):
             continue
         # A bind mount already shows the node's folders below it.
         shown = move_path(path, top, outer.source) if isinstance(outer, NodePath) else ""
-        if root != NodePath(shown):
-            yield path, root
+        if data != NodePath(shown):
+            yield path, data
 
 
 def _mount_data(mount: api.Mount, path: str, source: NodePath | PathVolume) -> api.Mount:

@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterator
 from pathlib import PurePosixPath
 
 from swarm import api
-from swarm.compose.data_roots import ClusterData
 from swarm.compose.disk import Disk
 from swarm.compose.errors import ComposeError
 from swarm.compose.path_volumes import PathVolumes
+from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.stack import Stack
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES

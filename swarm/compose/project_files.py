@@ -1,6 +1,6 @@
 """The rule that says what becomes of each relative path that a service mounts (decision 84).
 
-Nodes don't have the project's files. So data is stored (data_roots.py), and the rest is sent.
+Nodes don't have the project's files. So data is stored (persistent_paths.py), and the rest is sent.
 docs/reference/compose.md has the rule as a table. Paths are absolute, unless they are "short".
 """
 
@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.compose.data_roots import ClusterData, DataRoots, Import, NodePath, check_no_placeholder
 from swarm.compose.disk import (
     SUDO_HINT,
     Disk,
@@ -23,6 +22,13 @@ from swarm.compose.disk import (
 )
 from swarm.compose.errors import ComposeError, PathsError, Place
 from swarm.compose.path_volumes import PathVolume
+from swarm.compose.persistent_paths import (
+    ClusterData,
+    Import,
+    NodePath,
+    PersistentPaths,
+    check_no_placeholder,
+)
 from swarm.compose.project import Note
 from swarm.compose.sent_files import Listing, find_excess, list_files
 from swarm.compose.stack import Stack
@@ -52,8 +58,8 @@ class ProjectFiles:
 
     # This has each mounted path.
     source_by_path: Mapping[str, Source]
-    # These three fields are the results of `DataRoots`.
-    root_by_path: Mapping[str, NodePath | PathVolume]
+    # These three fields are the results of `PersistentPaths`.
+    data_by_path: Mapping[str, NodePath | PathVolume]
     new_volumes: Mapping[str, PathVolume]
     imports: Sequence[Import] = ()
     notes: Sequence[Note] = ()
@@ -76,42 +82,42 @@ def place_files(
     `imports` are the paths that the user has given to `--import`. With `keeps_binds`, each path
     that has no volume stays a bind mount.
     """
-    roots, refusals = DataRoots(stack, disk, cluster, imports, keeps_binds), _Refusals(stack)
-    for path in roots.list_candidates():
+    paths, refusals = PersistentPaths(stack, disk, cluster, imports, keeps_binds), _Refusals(stack)
+    for path in paths.list_candidates():
         with refusals.catch(path):
-            roots.consider(path)
+            paths.consider(path)
     sources: dict[str, Source] = {}
     for path in sorted({mount.source for _, mount in stack.list_relative_mounts()}):
         with refusals.catch(path):
-            data = roots.locate_data(path)
+            data = paths.locate_data(path)
             if keeps_binds:
                 sources[path] = data or NodePath(path)
             else:
-                _check_exists(stack, disk, roots, path)
-                sources[path] = data or _list_sent(stack, disk, roots, path)
+                _check_exists(stack, disk, paths, path)
+                sources[path] = data or _list_sent(stack, disk, paths, path)
     listings = _select_sent(sources)
     writable = filter(stack.find_writer, listings)
-    for path in stack.find_tops([p for p in writable if expects_files(disk, p, roots.by_path)]):
+    for path in stack.find_tops([p for p in writable if expects_files(disk, p, paths.by_path)]):
         refusals.add(path, f"{_GENERATED} {_offer_import(stack, path)}")
     for path in find_excess(listings):
         refusals.add(path, f"{_TOO_LARGE} {_offer_import(stack, path)}")
     refusals.raise_all()
     notes = [
-        *(() if keeps_binds else _note_node_paths(stack, roots)),
-        *_note_volumes(stack, disk, roots),
-        *_note_empty(stack, disk, roots, listings),
+        *(() if keeps_binds else _note_node_paths(stack, paths)),
+        *_note_volumes(stack, disk, paths),
+        *_note_empty(stack, disk, paths, listings),
     ]
-    return ProjectFiles(sources, roots.by_path, roots.new_volumes, roots.imports, notes)
+    return ProjectFiles(sources, paths.by_path, paths.new_volumes, paths.imports, notes)
 
 
 def _select_sent(sources: Mapping[str, Source]) -> dict[str, Listing]:
     return {path: source for path, source in sources.items() if isinstance(source, Listing)}
 
 
-def _check_exists(stack: Stack, disk: Disk, roots: DataRoots, path: str) -> None:
+def _check_exists(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> None:
     """Raise ValueError for a missing file, unless the cluster may have it."""
-    outer = roots.find_enclosing(path)
-    is_known = outer == path or (outer and outer not in roots.new_volumes)
+    outer = paths.find_enclosing(path)
+    is_known = outer == path or (outer and outer not in paths.new_volumes)
     if not is_known and is_missing_file(disk, path):
         raise ValueError(
             "doesn't exist. Create the file. If it is a folder, pass --import "
@@ -119,7 +125,7 @@ def _check_exists(stack: Stack, disk: Disk, roots: DataRoots, path: str) -> None
         )
 
 
-def _list_sent(stack: Stack, disk: Disk, roots: DataRoots, path: str) -> Listing:
+def _list_sent(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> Listing:
     check_no_placeholder(stack.short_path(path))
     status, writer = disk.read_status(path), stack.find_writer(path)
     is_ours = is_in_project(disk, status)
@@ -131,7 +137,7 @@ def _list_sent(stack: Stack, disk: Disk, roots: DataRoots, path: str) -> Listing
             f"{_offer_import(stack, path)}"
         )
     try:
-        return list_files(disk, path, roots.by_path)
+        return list_files(disk, path, paths.by_path)
     except ValueError as error:
         raise ValueError(f"{error} {_offer_import(stack, path)}") from None
 
@@ -140,21 +146,21 @@ def _offer_import(stack: Stack, path: str) -> str:
     return f"To copy it into a volume once, pass --import {stack.short_path(path)}."
 
 
-def _note_node_paths(stack: Stack, roots: DataRoots) -> Iterator[Note]:
-    for path, root in roots.by_path.items():
-        if isinstance(root, NodePath):
-            text = f"{stack.short_path(path)} {roots.describe_on_node(path, root)}"
+def _note_node_paths(stack: Stack, paths: PersistentPaths) -> Iterator[Note]:
+    for path, data in paths.by_path.items():
+        if isinstance(data, NodePath):
+            text = f"{stack.short_path(path)} {paths.describe_on_node(path, data)}"
             yield Note(_locate(stack, path), text)
 
 
-def _note_volumes(stack: Stack, disk: Disk, roots: DataRoots) -> Iterator[Note]:
+def _note_volumes(stack: Stack, disk: Disk, paths: PersistentPaths) -> Iterator[Note]:
     mounts = stack.list_relative_mounts()
-    spread = {roots.find_enclosing(mount.source) for spec, mount in mounts if _must_spread(spec)}
-    for path, root in roots.by_path.items():
-        if isinstance(root, PathVolume):
-            if path not in roots.new_volumes and has_files(disk, path):
+    spread = {paths.find_enclosing(mount.source) for spec, mount in mounts if _must_spread(spec)}
+    for path, data in paths.by_path.items():
+        if isinstance(data, PathVolume):
+            if path not in paths.new_volumes and has_files(disk, path):
                 yield _note(stack, path, _NOT_SENT)
-            if path in spread and IMPORTED_LABEL in root.labels:
+            if path in spread and IMPORTED_LABEL in data.labels:
                 yield _note(stack, path, _ON_ONE_NODE)
 
 
@@ -164,10 +170,10 @@ def _must_spread(spec: api.ServiceSpec) -> bool:
 
 
 def _note_empty(
-    stack: Stack, disk: Disk, roots: DataRoots, sent: Collection[str]
+    stack: Stack, disk: Disk, paths: PersistentPaths, sent: Collection[str]
 ) -> Iterator[Note]:
     for path in sent:
-        if not (any(is_inside(root, path) for root in roots.by_path) or has_files(disk, path)):
+        if not (any(is_inside(inner, path) for inner in paths.by_path) or has_files(disk, path)):
             yield _note(stack, path, _EMPTY)
 
 

@@ -19,6 +19,7 @@ from swarm.manager.agents import Agents, NodeVolumes, UsageReports, Usages
 from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.notifier import Notifier
 from swarm.manager.api.authorization import check_certificates
+from swarm.manager.api.ca import offer_token_update
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
 from swarm.manager.api.forwarding import Forwarding
@@ -28,7 +29,6 @@ from swarm.manager.api.join import CertificatesApi, JoinApi, renew_certificate
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.node_admission import NodeAdmission
 from swarm.manager.api.raft import RaftApi
-from swarm.manager.api.roots import offer_token_update
 from swarm.manager.attach import AttachBroker
 from swarm.manager.core.consensus.consensus import Timing
 from swarm.manager.core.state_machine import ManagerCore

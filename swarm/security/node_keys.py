@@ -23,7 +23,7 @@ from swarm.host.disk import (
     write_durably,
     write_synced,
 )
-from swarm.model.cluster.roots import root_id_of, split_pem
+from swarm.model.cluster.ca import root_id_of, split_pem
 from swarm.security import certificates
 from swarm.security.certificates import Identity, Request
 from swarm.security.errors import SecurityError

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from google.protobuf.message import DecodeError
 
 from swarm import api
-from swarm.model.cluster.roots import split_pem
+from swarm.model.cluster.ca import split_pem
 from swarm.security.certificates import key_id_of, load_certificates, load_key
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle

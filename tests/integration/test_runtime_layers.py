@@ -25,7 +25,7 @@ from swarm.images.room import NoRoom
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.oci.images import unpack_layer
-from swarm.worker.runtime.oci.root import (
+from swarm.worker.runtime.oci.rootfs import (
     bind_folder,
     copy_up,
     mount_file_system,

@@ -18,7 +18,7 @@ from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.builtin_images.probe import PROGRAMS, build_elf
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.oci import bundle
-from swarm.worker.runtime.oci.root import mount_file_system, unmount
+from swarm.worker.runtime.oci.rootfs import mount_file_system, unmount
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
     ContainerState,

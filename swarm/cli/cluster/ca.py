@@ -12,8 +12,8 @@ from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.client import Client
-from swarm.client.operations.roots import follow_rotation
-from swarm.model.cluster.roots import issuer_of, root_id_of
+from swarm.client.operations.ca import follow_rotation
+from swarm.model.cluster.ca import issuer_of, root_id_of
 from swarm.model.units import join_names
 
 # Healthy nodes renew within this time, and aren't worth a line.

@@ -10,7 +10,7 @@ from swarm.cli.compose.files import print_notes
 from swarm.cli.framework.flags import list_option, metavar
 from swarm.client import Client
 from swarm.client.operations.project_files import describe_files, resolve_files
-from swarm.compose.data_roots import Import
+from swarm.compose.persistent_paths import Import
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.stack import Stack
 

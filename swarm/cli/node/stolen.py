@@ -11,7 +11,7 @@ from swarm.cli.cluster.ca import wait_for_rotation
 from swarm.cli.cluster.unlock_keys import print_unlock_key
 from swarm.cli.framework.errors import print_warnings
 from swarm.client import Client
-from swarm.client.operations.roots import remove_stolen_node
+from swarm.client.operations.ca import remove_stolen_node
 from swarm.model.docker.certificate_configs import NAME_PREFIX
 from swarm.model.units import blank_unprintable
 

@@ -19,8 +19,8 @@ from swarm.client.operations.service_states import follow_states
 from swarm.client.operations.services import services_of
 from swarm.client.operations.tree_archives import send_marker, send_tree
 from swarm.client.operations.volumes import remove_once_free
-from swarm.compose.data_roots import Import
 from swarm.compose.file_mounts import mount_volume
+from swarm.compose.persistent_paths import Import
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import DEMO_NAME
 from swarm.model.networks.networks import NONE

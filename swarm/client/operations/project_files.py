@@ -11,10 +11,10 @@ from swarm import api
 from swarm.client import Client, RefusedError, SwarmError
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.services import services_of
-from swarm.compose.data_roots import ClusterData
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
+from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.sent_files import merge_listings
 from swarm.compose.stack import Stack

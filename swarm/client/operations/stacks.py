@@ -21,9 +21,9 @@ from swarm.client.operations.imports import import_files
 from swarm.client.operations.project_files import resolve_files
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, full_name, plan_builds
-from swarm.compose.data_roots import Import
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, NoSuchServiceError
+from swarm.compose.persistent_paths import Import
 from swarm.compose.project import Project, format_notes
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.stack import Stack, stack_of

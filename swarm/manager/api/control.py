@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from swarm.manager.api.attach import AttachMethods
 from swarm.manager.api.audit import AuditMethods
 from swarm.manager.api.backup import BackupMethods
+from swarm.manager.api.ca import CaMethods
 from swarm.manager.api.cluster import ClusterMethods
 from swarm.manager.api.containers import ContainerMethods
 from swarm.manager.api.disks import DiskMethods
@@ -15,7 +16,6 @@ from swarm.manager.api.nodes import NodeMethods
 from swarm.manager.api.plans import PlanMethods
 from swarm.manager.api.problems import ProblemMethods
 from swarm.manager.api.registry import RegistryMethods
-from swarm.manager.api.roots import RootMethods
 from swarm.manager.api.secrets_configs import SecretConfigMethods
 from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.stacks import StackMethods
@@ -42,7 +42,7 @@ class ControlApi(
     PlanMethods,
     ProblemMethods,
     RegistryMethods,
-    RootMethods,
+    CaMethods,
     SecretConfigMethods,
     ServiceMethods,
     StackMethods,

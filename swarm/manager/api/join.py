@@ -29,7 +29,7 @@ from swarm.manager.manager import Manager
 from swarm.manager.probes import send_probes
 from swarm.model.calls.rate_limit import TokenBucket
 from swarm.model.calls.rejections import NODE_REMOVED
-from swarm.model.cluster.roots import cross_certificates, trusted_roots
+from swarm.model.cluster.ca import cross_certificates, trusted_roots
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
 from swarm.model.networks.networks import partition_host_port

@@ -11,7 +11,7 @@ from swarm.manager.api.raft import check_sender
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.model.calls.rejections import NO_LONGER_A_MANAGER, NODE_REMOVED
-from swarm.model.cluster.roots import split_pem
+from swarm.model.cluster.ca import split_pem
 from swarm.security.certificates import Role, verify_chain
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle

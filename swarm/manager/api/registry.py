@@ -8,7 +8,7 @@ from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi import registry
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import image_names
-from swarm.model.cluster.roots import cross_certificates
+from swarm.model.cluster.ca import cross_certificates
 from swarm.security.certificates import KeyPair, issue_registry_certificate
 from swarm.security.errors import SecurityError
 

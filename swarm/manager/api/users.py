@@ -10,7 +10,7 @@ from swarm.manager.core.controlapi import resolve, users
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.requests import rights
-from swarm.model.cluster.roots import root_id_of
+from swarm.model.cluster.ca import root_id_of
 from swarm.security.certificates import KeyPair, issue_user_certificate, key_id_of_request
 from swarm.security.errors import SecurityError
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarm import api
-from swarm.model.cluster.roots import is_rotating, root_by_id
+from swarm.model.cluster.ca import is_rotating, root_by_id
 from swarm.model.docker import json_values as values
 from swarm.model.docker.certificate import subject_and_public_key
 from swarm.model.docker.codec import from_json, to_json

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.host.disk import fsync_folder
-from swarm.worker.runtime.oci.root import sync_file_system
+from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes.changes import COPY, VOLUME
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS

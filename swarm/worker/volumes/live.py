@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm import api
-from swarm.worker.runtime.oci.root import sync_file_system
+from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes.outcome import ReportProgress
 from swarm.worker.volumes.passes import Survey, survey_volume
 from swarm.worker.volumes.restic import Restic

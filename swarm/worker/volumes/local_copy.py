@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from swarm import api
-from swarm.worker.runtime.oci.root import sync_file_system
+from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.snapshot import FolderCopy

@@ -22,7 +22,7 @@ from swarm.images.room import is_disk_full, is_disk_full_error
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Peer
-from swarm.worker.runtime.oci.root import sync_file_system
+from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import rsync
 from swarm.worker.volumes.folders import Folders, check_name, fingerprint
 from swarm.worker.volumes.outcome import StepFailed, describe_failure

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 
 from swarm import api
-from swarm.model.cluster.roots import is_rotating, trusted_root_ids
+from swarm.model.cluster.ca import is_rotating, trusted_root_ids
 from tests.support.networks.lab import IMAGE, STATE, SWARMD, Lab, start_lab
 from tests.support.paths import ROOT
 from tests.support.waiting import until

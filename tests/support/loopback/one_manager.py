@@ -13,7 +13,7 @@ import pytest
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.core.store.objects import replacement_of
-from swarm.model.cluster.roots import is_rotating, trusted_root_ids
+from swarm.model.cluster.ca import is_rotating, trusted_root_ids
 from swarm.model.messages import copy_with
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster

@@ -8,10 +8,10 @@ from unittest.mock import patch
 
 from simulator.scenario import Scenario
 from simulator.trace import Trace
+from simulator.world.ca import FIRST_ROOT
 from simulator.world.cluster import Cluster
 from simulator.world.containers import DATA_PATH, Containers, Volume
 from simulator.world.loop import spawn
-from simulator.world.roots import FIRST_ROOT
 from swarm import api
 from swarm.client import Client
 from swarm.client.channel import CallError

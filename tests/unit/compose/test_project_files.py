@@ -10,10 +10,10 @@ from swarm import api
 from swarm.client.operations.imports import group_by_place
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import load_stack
-from swarm.compose.data_roots import ClusterData
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
+from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project import format_notes
 from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.stack import Stack

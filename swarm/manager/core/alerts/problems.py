@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.cluster.ca_rotation import find_awaited
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
-from swarm.manager.core.cluster.root_rotation import find_awaited
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.orchestrator.health_criteria import criteria_of, is_global_without_tasks
 from swarm.manager.core.scheduler.explain import explain_counts
@@ -27,7 +27,7 @@ from swarm.manager.core.volumes.policy import (
     target_name_of,
 )
 from swarm.model.cluster import features
-from swarm.model.cluster.roots import is_rotating
+from swarm.model.cluster.ca import is_rotating
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
 from swarm.model.networks.ports import is_server
 from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down

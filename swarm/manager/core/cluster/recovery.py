@@ -19,7 +19,7 @@ from swarm.manager.core.store import Applied, Store, StoreChange, View
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.snapshot import StoreImage
 from swarm.manager.core.volumes import marks, records
-from swarm.model.cluster.roots import NewRoot
+from swarm.model.cluster.ca import NewRoot
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job

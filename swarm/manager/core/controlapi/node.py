@@ -6,7 +6,7 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core import errors
 from swarm.manager.core.allocator.addresses import pick_node_number
-from swarm.manager.core.cluster.root_rotation import manager_ids
+from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.controlapi import objects, volume_choices
 from swarm.manager.core.controlapi.annotations import check_labels
 from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket

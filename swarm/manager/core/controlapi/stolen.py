@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.cluster import root_rotation
-from swarm.manager.core.controlapi import node, resolve, roots
+from swarm.manager.core.cluster import ca_rotation
+from swarm.manager.core.controlapi import ca, node, resolve
 from swarm.manager.core.controlapi.cluster import require_cluster
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
@@ -24,7 +24,7 @@ from swarm.model.messages import copy_with
 class NewKeys:
     """The sources of new keys. `create_token` takes the root certificate."""
 
-    create_root: roots.CreateRoot
+    create_root: ca.CreateRoot
     create_token: Callable[[bytes], str]
     unlock_key: str = field(repr=False)
 
@@ -64,21 +64,19 @@ def next_step(
     stolen = resolve.node(view, request.reference)
     record = _describe_node(view, stolen, now_ns)
     is_manager = stolen.spec.role == api.NODE_ROLE_MANAGER
-    if is_manager and {*root_rotation.manager_ids(view)} == {stolen.id}:
+    if is_manager and {*ca_rotation.manager_ids(view)} == {stolen.id}:
         raise FailedPrecondition(
             f"Node {record.hostname} is your only manager, so it can't be removed. If it is gone, "
             "run `swarmctl cluster restore` on another machine. Otherwise promote another node."
         )
     if record.was_manager:
         command = f"node rm --stolen --force {record.hostname}"
-        roots.check_oldest_root(
-            view, now_ns, command, force=request.force, except_node_id=stolen.id
-        )
+        ca.check_oldest_root(view, now_ns, command, force=request.force, except_node_id=stolen.id)
     if is_manager:
         spec = copy_with(stolen.spec, role=api.NODE_ROLE_WORKER)
         return node.update(view, stolen.id, 0, spec, reachable_raft_ids, who)
     if record.was_manager:
-        cluster = roots.with_new_root(view, keys.create_root)
+        cluster = ca.with_new_root(view, keys.create_root)
         cluster.secrets.unlock_key = keys.unlock_key if cluster.spec.auto_lock else ""
     else:
         cluster = copy_with(require_cluster(view))

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.allocator.data_paths import data_path_port
-from swarm.manager.core.cluster.root_rotation import manager_ids
+from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
@@ -24,7 +24,7 @@ from swarm.manager.core.store import RowKey, StoreChange, View
 from swarm.manager.core.store.kinds import by_discarding_node, by_held_image, by_involved_node
 from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.manager.core.volumes import marks
-from swarm.model.cluster.roots import trusted_root_ids, trusted_roots
+from swarm.model.cluster.ca import trusted_root_ids, trusted_roots
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.services.tasks import is_terminal

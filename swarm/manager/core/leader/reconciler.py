@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.cluster.ca_rotation import CaRotation
 from swarm.manager.core.cluster.feature_level import FeatureLevel
 from swarm.manager.core.cluster.roles import Membership, ProposeConfChange, TransferLeadership
-from swarm.manager.core.cluster.root_rotation import RootRotation
 from swarm.manager.core.consensus.raft import Status
 from swarm.manager.core.dispatcher.description_limit import DescriptionLimit
 from swarm.manager.core.dispatcher.liveness import Liveness
@@ -146,7 +146,7 @@ class Reconciler:
                 Rebalancer(): Stage.AFTER_ORCHESTRATORS,
                 # The scheduler must see a transfer's hold end only once that is committed.
                 Agenda(): Stage.AFTER_SCHEDULER,
-                RootRotation(): Stage.AFTER_SCHEDULER,
+                CaRotation(): Stage.AFTER_SCHEDULER,
                 FeatureLevel(): Stage.AFTER_SCHEDULER,
                 ReleaseRecorder(): Stage.AFTER_SCHEDULER,
             }

@@ -27,9 +27,8 @@ from swarm.worker.runtime.oci.container import (
     runtime_config,
 )
 from swarm.worker.runtime.oci.devices import find_devices
-from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
-from swarm.worker.runtime.oci.root import (
+from swarm.worker.runtime.oci.rootfs import (
     check_account_files,
     create_folder,
     mount_overlay,
@@ -37,6 +36,7 @@ from swarm.worker.runtime.oci.root import (
     resolve_inside,
     unmount,
 )
+from swarm.worker.runtime.oci.rootfs_store import RootfsStore
 from swarm.worker.runtime.oci.volume_folders import make_volume
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts, check_options
 from swarm.worker.runtime.port import LOOPBACK, RuntimeRefused, TaskRun
@@ -69,7 +69,7 @@ class BundleInputs:
     directory: Path
     volumes: Path
     volume_mounts: VolumeMounts
-    kept_roots: KeptRoots
+    rootfs_store: RootfsStore
     layers: list[Path]
     image: Mapping[str, Any]
     files: list[MountedFile]
@@ -124,34 +124,34 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     This call blocks. It raises RuntimeRefused or RuntimeFailed on failure.
     """
     directory = inputs.directory
-    root = directory / "rootfs"
+    rootfs = directory / "rootfs"
     for name in ("rootfs", "upper", "work"):
         (directory / name).mkdir(parents=True, exist_ok=True)
-    mount_overlay(root, inputs.layers, directory / "upper", directory / "work")
+    mount_overlay(rootfs, inputs.layers, directory / "upper", directory / "work")
     hostname = run.hostname
     binds = [
         *_write_etc_files(run, inputs, hostname),
         *(BindMount(str(file.path), file.target, True) for file in inputs.files),
-        *_bind_mounts(run, inputs, root),
+        *_bind_mounts(run, inputs, rootfs),
     ]
     if run.keeps_files:
-        # Switch to the container's persistent root only now, after new volumes have been populated
-        # from the unmodified image. The previous task may still be running in the persistent root,
+        # Switch to the container's persistent rootfs only now, after new volumes have been populated
+        # from the unmodified image. The previous task may still be running in the persistent rootfs,
         # and could swap a path for a symlink to host files during the copy.
-        unmount(root)
-        inputs.kept_roots.mount(run.container_id, run.task_id, inputs.layers, root)
+        unmount(rootfs)
+        inputs.rootfs_store.mount(run.container_id, run.task_id, inputs.layers, rootfs)
     if run.container.init:
         binds.append(BindMount(_init_program(), "/sbin/docker-init", True))
     devices = find_devices(run.container)
-    check_account_files(root)
+    check_account_files(rootfs)
     account = user.resolve_user(
         run.container.user or str(inputs.image.get("User") or ""),
         (*run.container.groups, *map(str, devices.groups)),
-        read_inside(root, "etc/passwd"),
-        read_inside(root, "etc/group"),
+        read_inside(rootfs, "etc/passwd"),
+        read_inside(rootfs, "etc/group"),
     )
-    host = describe_host(str(root), inputs.cgroup, inputs.network.netns, hostname, binds)
-    may_be_link = bool(run.container.mounts) or run.keeps_files or (root / "dev").is_symlink()
+    host = describe_host(str(rootfs), inputs.cgroup, inputs.network.netns, hostname, binds)
+    may_be_link = bool(run.container.mounts) or run.keeps_files or (rootfs / "dev").is_symlink()
     host = replace(host, program=inputs.program, devices=devices, dev_may_be_link=may_be_link)
     config = runtime_config(run, inputs.image, account, host)
     (directory / "config.json").write_text(json.dumps(config))
@@ -161,11 +161,11 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
 
 
 def describe_host(
-    root: str, group: str, netns: str, hostname: str, binds: Sequence[BindMount]
+    rootfs: str, group: str, netns: str, hostname: str, binds: Sequence[BindMount]
 ) -> HostSetup:
     """Return a container's HostSetup, with the features of this machine."""
     return HostSetup(
-        root=root,
+        rootfs=rootfs,
         cgroup=group,
         netns=netns,
         hostname=hostname,
@@ -194,7 +194,7 @@ def _list_thermal_counters() -> list[str]:
 
 
 def read_file_system(directory: Path) -> dict[str, Any]:
-    """Return a bundle's root and bind mounts, in the format that monitored/copier.py expects."""
+    """Return a bundle's rootfs and bind mounts, in the format that monitored/copier.py expects."""
     config = json.loads((directory / "config.json").read_text())
     real_paths: dict[str, str] = json.loads((directory / _REAL_PATHS_FILE).read_text())
     binds = [
@@ -217,7 +217,7 @@ def _binds_in(config: Mapping[str, Any]) -> list[dict[str, Any]]:
     return [mount for mount in config["mounts"] if mount["type"] == "bind"]
 
 
-def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMount]:
+def _bind_mounts(run: TaskRun, inputs: BundleInputs, rootfs: Path) -> list[BindMount]:
     """Return bind mounts for the task's host paths and volumes.
 
     Missing volumes are created. Unnamed volumes live in the task's directory and are removed with
@@ -235,7 +235,7 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
         elif mount.type == api.MOUNT_TYPE_VOLUME:
             anonymous = inputs.directory / "volumes" / str(number)
             path = inputs.volumes / mount.source if mount.source else anonymous
-            content = None if mount.volume_no_copy else resolve_inside(root, mount.target)
+            content = None if mount.volume_no_copy else resolve_inside(rootfs, mount.target)
             path = _provide_volume(run.task_id, mount, path, content, inputs.volume_mounts)
             binds.append(BindMount(str(path), mount.target, mount.read_only))
     return binds

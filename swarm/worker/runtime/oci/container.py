@@ -66,7 +66,7 @@ class BindMount:
 class HostSetup:
     """The host paths and kernel features that a container's configuration depends on."""
 
-    root: str
+    rootfs: str
     cgroup: str
     # The path of the container's network namespace, or "" to use the host's network.
     netns: str
@@ -104,18 +104,18 @@ def runtime_config(
     capabilities = _resolve_capabilities(run, host.capabilities)
     hooks = dict(devices.hooks)
     if host.dev_may_be_link:
-        hooks["createContainer"] = [_check_dev(host.root), *hooks.get("createContainer", ())]
+        hooks["createContainer"] = [_check_dev(host.rootfs), *hooks.get("createContainer", ())]
     image = {**image, "Env": [*(image.get("Env") or ()), *devices.env]}
     return {
         "ociVersion": "1.0.2",
         "process": _process_config(run, image, user, capabilities),
-        "root": {"path": host.root, "readonly": run.container.read_only},
+        "root": {"path": host.rootfs, "readonly": run.container.read_only},
         "hostname": host.hostname,
         "mounts": _mounts_config(run, host) + devices.mounts,
         "hooks": hooks,
         "linux": {
             "cgroupsPath": host.cgroup,
-            "rootfsPropagation": _root_propagation(host.binds),
+            "rootfsPropagation": _rootfs_propagation(host.binds),
             "namespaces": [
                 *([] if container.host_pid else [{"type": "pid"}]),
                 *([] if container.host_ipc else [{"type": "ipc"}]),
@@ -297,17 +297,17 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     ]
 
 
-def _check_dev(root: str) -> dict[str, Any]:
+def _check_dev(rootfs: str) -> dict[str, Any]:
     """Return a hook that fails if /dev is a link, which could lead past our mount.
 
     Only a hook can tell, because a volume can cover the whole root.
     """
     script = '[ ! -L "$0/dev" ] || { echo "The image\'s /dev must not be a link." >&2; exit 1; }'
-    return {"path": "/bin/sh", "args": ["sh", "-c", script, root]}
+    return {"path": "/bin/sh", "args": ["sh", "-c", script, rootfs]}
 
 
-def _root_propagation(binds: Sequence[BindMount]) -> str:
-    """Return the propagation that the container's root needs, so that its binds can have theirs."""
+def _rootfs_propagation(binds: Sequence[BindMount]) -> str:
+    """Return the propagation that the container's rootfs needs, so that its binds can have theirs."""
     kinds = {bind.propagation.removeprefix("r") for bind in binds}
     return "shared" if "shared" in kinds else "rslave" if "slave" in kinds else ""
 

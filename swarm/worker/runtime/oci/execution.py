@@ -19,7 +19,7 @@ from typing import Any
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec
 from swarm.worker.runtime.oci import user
 from swarm.worker.runtime.oci.container import user_config
-from swarm.worker.runtime.oci.root import read_inside
+from swarm.worker.runtime.oci.rootfs import read_inside
 from swarm.worker.runtime.port import ExecOptions, RuntimeFailed, merge_env
 
 START_POLL_S = 0.01
@@ -197,8 +197,8 @@ def _process_config(container: Container, options: ExecOptions) -> dict[str, Any
     process = container.read_process()
     own: list[str] = process["env"]
     if options.user:
-        root = directory / "rootfs"
-        passwd, group = read_inside(root, "etc/passwd"), read_inside(root, "etc/group")
+        rootfs = directory / "rootfs"
+        passwd, group = read_inside(rootfs, "etc/passwd"), read_inside(rootfs, "etc/group")
         account = user.resolve_user(options.user, container.groups, passwd, group)
         process |= user_config(account, process["capabilities"]["bounding"])
         own.append(f"HOME={account.home}")

@@ -40,9 +40,9 @@ from swarm.worker.runtime.oci import bundle, cgroup, execution
 from swarm.worker.runtime.oci.container import main_command
 from swarm.worker.runtime.oci.execution import start_failure
 from swarm.worker.runtime.oci.images import OciImages
-from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import OciNetworks
-from swarm.worker.runtime.oci.root import unmount
+from swarm.worker.runtime.oci.rootfs import unmount
+from swarm.worker.runtime.oci.rootfs_store import RootfsStore
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.pauses import Freezer, Pauses, between_pauses
@@ -99,7 +99,7 @@ class OciRuntime(MonitoredRuntime):
             state_dir / "volumes", identity.cluster_id, self._users_of_volumes
         )
         self._volume_mounts = VolumeMounts(identity)
-        self._kept_roots = KeptRoots(state_dir / "roots")
+        self._rootfs_store = RootfsStore(state_dir / "roots")
         self._network = OciNetworks(identity)
         self._mark = router_mark(identity.cluster_id, identity.node_id)
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
@@ -210,7 +210,7 @@ class OciRuntime(MonitoredRuntime):
                 directory=task.path,
                 volumes=self._volumes.directory,
                 volume_mounts=self._volume_mounts,
-                kept_roots=self._kept_roots,
+                rootfs_store=self._rootfs_store,
                 layers=layers,
                 image=image,
                 files=self._files.write(run.task_id, run.files),
@@ -296,7 +296,7 @@ class OciRuntime(MonitoredRuntime):
             await asyncio.gather(self._end_leftovers(task), self._network.detach(task_id))
             await asyncio.to_thread(cgroup.remove_group, self._cgroup_path(task_id))
         await asyncio.to_thread(unmount, task.path / "rootfs")
-        await asyncio.to_thread(self._kept_roots.release, task_id)
+        await asyncio.to_thread(self._rootfs_store.release, task_id)
         if (mounted := self._volume_mounts).is_user(task_id):
             await asyncio.get_running_loop().run_in_executor(
                 mounted.threads, mounted.release, task_id
@@ -361,7 +361,7 @@ class OciRuntime(MonitoredRuntime):
         }
 
     def _measure_files(self, task: TaskDir) -> TaskSpace:
-        size_bytes = tree_bytes(task.path) + self._kept_roots.measure(task.task_id)
+        size_bytes = tree_bytes(task.path) + self._rootfs_store.measure(task.task_id)
         return TaskSpace(size_bytes, (task.read_run() or {}).get("owns_volume", False))
 
     async def measure_storage(self) -> Storage:

@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 
 from swarm.host.trees import remove_tree
 from swarm.worker.runtime.mounts import find_host_mount
-from swarm.worker.runtime.oci.root import copy_up, is_empty, sync_file_system
+from swarm.worker.runtime.oci.rootfs import copy_up, is_empty, sync_file_system
 
 _lock_by_volume = WeakValueDictionary[Path, threading.Lock]()
 _lock = threading.Lock()

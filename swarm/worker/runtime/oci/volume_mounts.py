@@ -24,7 +24,7 @@ from swarm.model.volumes import binds_folder
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.mounts import read_host_mounts
-from swarm.worker.runtime.oci.root import (
+from swarm.worker.runtime.oci.rootfs import (
     MS_BIND,
     create_folder,
     is_empty,

@@ -22,7 +22,7 @@ from swarm.model.messages import copy_with
 from swarm.model.volumes import is_named_volume
 from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
-from swarm.worker.runtime.oci.root import is_empty
+from swarm.worker.runtime.oci.rootfs import is_empty
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import Volumes, node_volume
 

@@ -7,9 +7,9 @@ from swarm.client import SwarmError
 from swarm.client.operations.history import find_differences
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import deploy_request, load_stack, read_project, read_stack
-from swarm.compose.data_roots import ClusterData
 from swarm.compose.dialect import Dialect
 from swarm.compose.file_mounts import apply_project_files
+from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import place_files
 from swarm.gateways.dashboard.definitions import edit_stack, read_pasted_stack, write_definition
 from swarm.manager.core.controlapi import stack

@@ -9,7 +9,7 @@ from swarm.manager.core.controlapi import service
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import Store, is_down
 from swarm.manager.core.store.objects import replacement_of
-from swarm.model.cluster.roots import NewRoot
+from swarm.model.cluster.ca import NewRoot
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_terminal
 from tests.support.cores.small_cluster import SmallCluster

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S
 from swarm.manager.core.store import Store
-from swarm.model.cluster.roots import root_id_of
+from swarm.model.cluster.ca import root_id_of
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.messages import copy_with
 from tests.support.cores.store import SessionStore

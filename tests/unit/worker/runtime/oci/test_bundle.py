@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.oci import bundle, root, volume_folders, volume_mounts
+from swarm.worker.runtime.oci import bundle, rootfs, volume_folders, volume_mounts
 from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
-from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
+from swarm.worker.runtime.oci.rootfs_store import RootfsStore
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.port import Identity
 from tests.support.agent.runtimes import make_run
@@ -54,7 +54,7 @@ def surroundings(folder: Path, name: str) -> BundleInputs:
         directory=folder / name,
         volumes=folder / "volumes",
         volume_mounts=VolumeMounts(Identity("c", "n")),
-        kept_roots=KeptRoots(folder / "roots"),
+        rootfs_store=RootfsStore(folder / "roots"),
         layers=[layer],
         image=IMAGE,
         files=[],
@@ -71,7 +71,7 @@ def names(folder: Path) -> list[str]:
 def test_next_task_fills_volume_after_disk_was_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    copy = root._copy_file  # pyright: ignore[reportPrivateUsage]
+    copy = rootfs._copy_file  # pyright: ignore[reportPrivateUsage]
 
     def full(source: str, target: str) -> None:
         if source.endswith("b"):
@@ -79,7 +79,7 @@ def test_next_task_fills_volume_after_disk_was_full(
         copy(source, target)
 
     with monkeypatch.context() as patched:
-        patched.setattr(root, "_copy_file", full)
+        patched.setattr(rootfs, "_copy_file", full)
         with pytest.raises(OSError, match="No space left"):
             write_bundle(RUN, surroundings(tmp_path, "t1"))
     assert names(tmp_path / "volumes") == []
@@ -104,7 +104,7 @@ def test_volume_is_renamed_only_after_sync(tmp_path: Path, monkeypatch: pytest.M
 def test_two_concurrent_tasks_both_find_the_volume_filled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    copy = root._copy_file  # pyright: ignore[reportPrivateUsage]
+    copy = rootfs._copy_file  # pyright: ignore[reportPrivateUsage]
     begun, go_on = threading.Event(), threading.Event()
 
     def slow(source: str, target: str) -> None:
@@ -112,7 +112,7 @@ def test_two_concurrent_tasks_both_find_the_volume_filled(
         go_on.wait(WAIT_S)
         copy(source, target)
 
-    monkeypatch.setattr(root, "_copy_file", slow)
+    monkeypatch.setattr(rootfs, "_copy_file", slow)
     around = [surroundings(tmp_path, name) for name in ("t1", "t2")]
     with ThreadPoolExecutor(2) as threads:
         first = threads.submit(write_bundle, RUN, around[0])
@@ -171,11 +171,13 @@ def test_volume_is_filled_from_the_image_not_a_kept_root(
 ) -> None:
     """The container's last task may still run, and swap a file for a link while we copy it."""
 
-    def mount_kept(_roots: KeptRoots, _id: str, _task: str, _layers: object, target: Path) -> None:
+    def mount_kept(
+        _roots: RootfsStore, _id: str, _task: str, _layers: object, target: Path
+    ) -> None:
         (target / "data").mkdir(exist_ok=True)
         (target / "data/planted").touch()
 
-    monkeypatch.setattr(KeptRoots, "mount", mount_kept)
+    monkeypatch.setattr(RootfsStore, "mount", mount_kept)
     write_bundle(replace(RUN, keeps_files=True), surroundings(tmp_path, "t1"))
     assert (tmp_path / "t1/rootfs/data/planted").exists()
     assert names(tmp_path / "volumes" / "things") == ["a", "b", "c"]
@@ -188,7 +190,7 @@ def test_link_that_appears_during_a_read_is_not_followed(
     for side in ("host", "container"):
         (tmp_path / side / "etc").mkdir(parents=True)
         (tmp_path / side / "etc/passwd").write_text(side)
-    resolve = root.resolve_inside
+    resolve = rootfs.resolve_inside
 
     def resolve_then_swap(top: Path, path: str) -> Path:
         found = resolve(top, path)
@@ -196,14 +198,14 @@ def test_link_that_appears_during_a_read_is_not_followed(
         (top / swapped).symlink_to(tmp_path / "host" / swapped)
         return found
 
-    monkeypatch.setattr(root, "resolve_inside", resolve_then_swap)
-    assert root.read_inside(tmp_path / "container", "etc/passwd") == ""
+    monkeypatch.setattr(rootfs, "resolve_inside", resolve_then_swap)
+    assert rootfs.read_inside(tmp_path / "container", "etc/passwd") == ""
 
 
 def test_huge_file_of_a_container_is_not_read_whole(tmp_path: Path) -> None:
     with (tmp_path / "passwd").open("wb") as file:
-        file.truncate(root.READ_BYTES_MAX + 1)
-    assert len(root.read_inside(tmp_path, "passwd")) == root.READ_BYTES_MAX
+        file.truncate(rootfs.READ_BYTES_MAX + 1)
+    assert len(rootfs.read_inside(tmp_path, "passwd")) == rootfs.READ_BYTES_MAX
 
 
 def test_created_bind_folder_cannot_be_swapped_for_a_link(

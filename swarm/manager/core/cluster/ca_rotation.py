@@ -12,11 +12,11 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, View
-from swarm.model.cluster import roots
+from swarm.model.cluster import ca
 from swarm.model.messages import copy_with
 
 
-class RootRotation(Controller):
+class CaRotation(Controller):
     def run_pass(self, ctx: PassContext) -> None:
         end_rotation(ctx.draft.base, ctx.draft)
 
@@ -24,7 +24,7 @@ class RootRotation(Controller):
 def end_rotation(view: View, draft: Draft) -> None:
     """Add step 2 to `draft` if no node in the store needs an old root anymore."""
     cluster = view.cluster()
-    if cluster is None or not roots.is_rotating(cluster) or any(find_awaited(view, cluster)):
+    if cluster is None or not ca.is_rotating(cluster) or any(find_awaited(view, cluster)):
         return
     ended = copy_with(cluster)
     for root in ended.former_roots:
@@ -34,7 +34,7 @@ def end_rotation(view: View, draft: Draft) -> None:
 
 def find_awaited(view: View, cluster: api.Cluster) -> Iterator[api.Node]:
     """Yield the nodes that must renew their certificates before the rotation can end."""
-    return roots.nodes_to_wait_for(roots.trusted_root_ids(cluster), view.nodes(), manager_ids(view))
+    return ca.nodes_to_wait_for(ca.trusted_root_ids(cluster), view.nodes(), manager_ids(view))
 
 
 def manager_ids(view: View) -> list[str]:

@@ -7,12 +7,13 @@ from simulator.invariants import CheckedCluster
 from simulator.workloads.client import Client
 from simulator.world import control
 from swarm import api
-from swarm.manager.core.controlapi import roots, stolen
+from swarm.manager.core.controlapi import ca, stolen
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import Ids, View
+from swarm.model.cluster.ca import NewRoot
 
 
-class RootFaults:
+class CaFaults:
     def __init__(self, cluster: CheckedCluster, operator: Client, disks: DiskFaults) -> None:
         self._cluster = cluster
         self._operator = operator
@@ -23,14 +24,14 @@ class RootFaults:
             "stolen_manager": (4.0, self._steal_manager),
         }
 
-    def _create_root(self, cluster: api.Cluster) -> roots.NewRoot:
+    def _create_root(self, cluster: api.Cluster) -> NewRoot:
         root = b"%d" % (int(cluster.root_certificate_pem) + 1)
         key = b"<root key %d>" % self._cluster.new_number()
-        return roots.NewRoot(root, b"", key, "", "")
+        return NewRoot(root, b"", key, "", "")
 
     def _rotate_root(self) -> control.Steps:
         def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
-            return roots.begin_rotation(view, self._create_root, "op", now_ns, force=False)
+            return ca.begin_rotation(view, self._create_root, "op", now_ns, force=False)
 
         # A manager that misses the rotation must delay its end.
         late = self._cluster.pick_manager(self._rng) if self._rng.random() < 0.3 else None
@@ -57,7 +58,7 @@ class RootFaults:
         keys = stolen.NewKeys(self._create_root, lambda _: "", "")
 
         def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
-            if view.node(machine.name) is None or roots.is_leaving(view, machine.name):
+            if view.node(machine.name) is None or ca.is_leaving(view, machine.name):
                 raise FailedPrecondition("there is no next step")
             reachable = [host.raft_id for host in cluster.managers()]
             return stolen.next_step(view, request, reachable, keys, "op", now_ns)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.model.cluster.roots import is_rotating, nodes_to_wait_for, trusted_root_ids
+from swarm.model.cluster.ca import is_rotating, nodes_to_wait_for, trusted_root_ids
 from swarm.model.messages import copy_with
 
 _POLL_S = 0.25

@@ -7,17 +7,17 @@ from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
 from swarm.manager.core.controlapi import stolen
-from swarm.manager.core.controlapi.roots import begin_rotation, is_leaving
+from swarm.manager.core.controlapi.ca import begin_rotation, is_leaving
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.store import View
-from swarm.model.cluster import roots
-from swarm.model.cluster.roots import NewRoot
+from swarm.model.cluster import ca
+from swarm.model.cluster.ca import NewRoot
 from swarm.security.certificates import KeyPair, create_root, cross_sign
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.tokens import generate_token
 
 
-class RootMethods(ControlRequests):
+class CaMethods(ControlRequests):
     @on_leader
     async def RotateRoot(
         self, request: api.RotateRootRequest, caller: api.Caller
@@ -69,11 +69,11 @@ def offer_token_update(view: View, context: Context) -> None:
     Until a rotation has ended, the client needs its old root for managers that haven't renewed.
     """
     cluster = view.cluster()
-    named_id = dict(context.invocation_metadata() or ()).get(roots.ROOT_HEADER)
+    named_id = dict(context.invocation_metadata() or ()).get(ca.ROOT_HEADER)
     if cluster is None or not named_id:
         return
     addresses = ",".join(manager.address for manager in manager_addresses(view))
-    trailers = [(roots.MANAGERS_TRAILER, addresses.encode())]
-    if not roots.is_rotating(cluster) and named_id in [*roots.root_by_id(cluster)][1:]:
-        trailers.append((roots.NEW_ROOT_TRAILER, cluster.root_certificate_pem))
+    trailers = [(ca.MANAGERS_TRAILER, addresses.encode())]
+    if not ca.is_rotating(cluster) and named_id in [*ca.root_by_id(cluster)][1:]:
+        trailers.append((ca.NEW_ROOT_TRAILER, cluster.root_certificate_pem))
     context.set_trailing_metadata(tuple(trailers))

@@ -1,6 +1,6 @@
 """Finds the paths of a project that hold data, and the volume or node's folder that has each.
 
-Such a path is a root. It decides for the paths inside it, and the innermost root wins.
+Such a path is persistent. It decides for the paths inside it, and the innermost one wins.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class Import(NamedTuple):
     has_files: bool
 
 
-class DataRoots:
-    """Collects a stack's roots. The parameters are those of `place_files`."""
+class PersistentPaths:
+    """Collects a stack's persistent paths. The parameters are those of `place_files`."""
 
     def __init__(
         self,
@@ -62,12 +62,12 @@ class DataRoots:
         self._mounts = stack.list_relative_mounts()
         self._volumes = PathVolumes(stack, cluster.services, cluster.volumes)
         self.by_path: dict[str, NodePath | PathVolume] = {}
-        # The roots whose volumes don't exist yet.
+        # The paths whose volumes don't exist yet.
         self.new_volumes: dict[str, PathVolume] = {}
         self.imports: list[Import] = []
 
     def list_candidates(self) -> list[str]:
-        """Return the paths that may be roots and that a mount would show, outer ones first."""
+        """Return the paths that may be persistent and that a mount would show, outer ones first."""
         # Unselected services count too, so that `compose up db` decides as `compose up` does.
         stored = map(self._stack.full_path, self._volumes.paths)
         mounted = {mount.source for _, mount in self._mounts}
@@ -80,24 +80,24 @@ class DataRoots:
         return sorted({*named, *above})
 
     def consider(self, path: str) -> None:
-        """Add the next candidate if it is a root.
+        """Add the next candidate if it is persistent.
 
         Raise ValueError with the rest of a sentence about the path, or OSError.
         """
-        root = self._find_volume(path)
-        if root is None and path in self._wanted_imports:
-            root = self._import(path)
-        elif root is None:
-            root = self._find_on_node(path) or self._store_if_empty(path)
-        if root is not None:
-            self.by_path[path] = root
+        data = self._find_volume(path)
+        if data is None and path in self._wanted_imports:
+            data = self._import(path)
+        elif data is None:
+            data = self._find_on_node(path) or self._store_if_empty(path)
+        if data is not None:
+            self.by_path[path] = data
 
     def find_enclosing(self, path: str) -> str:
-        """Return the innermost root at or above the path, or ""."""
-        return max((root for root in self.by_path if is_inside(path, root)), key=len, default="")
+        """Return the innermost persistent path at or above the path, or ""."""
+        return max((outer for outer in self.by_path if is_inside(path, outer)), key=len, default="")
 
     def locate_data(self, path: str) -> NodePath | PathVolume | None:
-        """Return the part of a root that has the path, or None if the path is in no root."""
+        """Return where the path's data is, or None if it is in no persistent path."""
         outer = self.find_enclosing(path)
         match self.by_path.get(outer):
             case NodePath(source):
@@ -151,10 +151,10 @@ class DataRoots:
         outer = self.find_enclosing(path)
         if outer in self._wanted_imports:
             return None
-        root = None if outer in self.new_volumes else self.by_path.get(outer)
-        if isinstance(root, PathVolume):
-            raise ValueError(f"is already stored in the volume {root.name}. Leave out --import.")
-        if on_node := self._find_on_node(path) or root:
+        data = None if outer in self.new_volumes else self.by_path.get(outer)
+        if isinstance(data, PathVolume):
+            raise ValueError(f"is already stored in the volume {data.name}. Leave out --import.")
+        if on_node := self._find_on_node(path) or data:
             raise ValueError(f"can't be imported, as it {self.describe_on_node(path, on_node)}")
         status = self._disk.read_status(path)
         if status.mode and not (status.is_file or status.is_folder):

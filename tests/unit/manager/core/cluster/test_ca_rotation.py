@@ -8,13 +8,13 @@ import pytest
 from swarm import api
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.core.alerts.problems import problems_of_cluster
-from swarm.manager.core.cluster import root_rotation
-from swarm.manager.core.controlapi import objects, roots, stolen
+from swarm.manager.core.cluster import ca_rotation
+from swarm.manager.core.controlapi import ca, objects, stolen
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.store.objects import replacement_of
-from swarm.model.cluster.roots import is_rotating, root_id_of, trusted_root_ids, trusted_roots
+from swarm.model.cluster.ca import is_rotating, root_id_of, trusted_root_ids, trusted_roots
 from swarm.model.docker.cluster import cluster_to_json
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
@@ -24,9 +24,9 @@ MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 NOW_NS = 10**18
 
 
-def next_root(cluster: api.Cluster) -> roots.NewRoot:
+def next_root(cluster: api.Cluster) -> ca.NewRoot:
     root = b"%d" % (int(cluster.root_certificate_pem) + 1)
-    return roots.NewRoot(root, b"cross", b"key" + root, f"w{root}", f"m{root}")
+    return ca.NewRoot(root, b"cross", b"key" + root, f"w{root}", f"m{root}")
 
 
 class RotationStore(Store):
@@ -62,7 +62,7 @@ class RotationStore(Store):
         self.change(self.node(name), status=api.NodeStatus(state=api.NODE_STATE_DOWN))
 
     def rotate(self, *, force: bool = False) -> None:
-        self.commit(roots.begin_rotation(self, next_root, "anna", NOW_NS, force=force))
+        self.commit(ca.begin_rotation(self, next_root, "anna", NOW_NS, force=force))
 
     def renew(self, names: str) -> None:
         """Let these nodes report the trusted roots, and then run the reconciler's step."""
@@ -70,7 +70,7 @@ class RotationStore(Store):
             root_ids = trusted_root_ids(self.cluster())
             self.change(self.node(name), description={"hostname": name, "root_ids": root_ids})
         draft = Draft(self)
-        root_rotation.end_rotation(self, draft)
+        ca_rotation.end_rotation(self, draft)
         self.commit(*draft.transactions())
 
     def steal(self, name: str, **options: bool) -> None:
@@ -99,20 +99,20 @@ def test_rotation_waits_for_managers_and_ready_workers(world: RotationStore) -> 
 
 
 def test_leader_ends_a_rotation_by_itself() -> None:
-    cluster, root = SmallCluster(), roots.NewRoot(b"2", b"cross", b"key", "w", "m")
-    cluster.request(roots.begin_rotation(cluster.store, lambda _: root, "", 0, force=False))
+    cluster, root = SmallCluster(), ca.NewRoot(b"2", b"cross", b"key", "w", "m")
+    cluster.request(ca.begin_rotation(cluster.store, lambda _: root, "", 0, force=False))
     assert [former.is_trusted for former in cluster.store.cluster().former_roots] == [False]
 
 
 def test_rotation_waits_until_a_removed_node_has_left_raft(world: RotationStore) -> None:
-    assert not roots.is_leaving(world, "w1")
+    assert not ca.is_leaving(world, "w1")
     world.commit(objects.delete_row(world.node("m3"), ""))
     with pytest.raises(InvalidRequest, match="would still receive the new key"):
         world.rotate()
 
 
 def test_rotation_has_a_readable_record(world: RotationStore) -> None:
-    transaction = roots.begin_rotation(world, next_root, "anna", NOW_NS, force=False)
+    transaction = ca.begin_rotation(world, next_root, "anna", NOW_NS, force=False)
     record = audit.describe_transaction(world, api.Caller(method="RotateRoot"), transaction)
     assert record.action == "ca --rotate"
     assert record.details == "cluster: root key, worker token, manager token replaced"

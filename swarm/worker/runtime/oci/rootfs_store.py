@@ -11,13 +11,13 @@ import threading
 from pathlib import Path
 
 from swarm.host.trees import remove_tree, tree_bytes
-from swarm.worker.runtime.oci.root import bind_folder, mount_overlay, unmount
+from swarm.worker.runtime.oci.rootfs import bind_folder, mount_overlay, unmount
 
 
-class KeptRoots:
+class RootfsStore:
     """Stores persistent root file systems, and reference-counts them by task.
 
-    Each root has a `users` folder with one marker file per task. All methods do blocking I/O.
+    Each rootfs has a `users` folder with one marker file per task. All methods do blocking I/O.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -25,9 +25,9 @@ class KeptRoots:
         self._lock = threading.Lock()
 
     def mount(self, container_id: str, task_id: str, layers: list[Path], target: Path) -> None:
-        """Mount a container's persistent root at `target`, creating it if needed.
+        """Mount a container's persistent rootfs at `target`, creating it if needed.
 
-        If the image's layers have changed, the container gets a new root without its earlier files.
+        If the image's layers have changed, the container gets a new rootfs without its earlier files.
         """
         key = "\0".join([container_id, *(layer.name for layer in layers)])
         folder = self._directory / hashlib.sha256(key.encode()).hexdigest()[:32]
@@ -42,17 +42,17 @@ class KeptRoots:
             bind_folder(folder / "rootfs", target)
 
     def measure(self, task_id: str) -> int:
-        """Return the size of the task's root, or 0 if a newer task uses that root too."""
+        """Return the size of the task's rootfs, or 0 if a newer task uses that rootfs too."""
         with self._lock:
-            roots = [
+            folders = [
                 user.parent.parent
                 for user in self._directory.glob(f"*/users/{task_id}")
                 if user == max(user.parent.iterdir(), key=lambda path: path.stat().st_mtime_ns)
             ]
-        return sum(tree_bytes(root / "upper") for root in roots)
+        return sum(tree_bytes(rootfs / "upper") for rootfs in folders)
 
     def release(self, task_id: str) -> None:
-        """Drop the task's reference to its root file system, and delete the root if unused."""
+        """Drop the task's reference to its root file system, and delete the rootfs if unused."""
         for user in list(self._directory.glob(f"*/users/{task_id}")):
             folder = user.parent.parent
             with self._lock:

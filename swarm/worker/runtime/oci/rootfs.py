@@ -87,10 +87,10 @@ def unmount_below(folder: Path) -> None:
             unmount(path)
 
 
-def resolve_inside(root: Path, path: str) -> Path:
-    """Resolve `path` inside `root`, following symlinks as if `root` were `/`.
+def resolve_inside(rootfs: Path, path: str) -> Path:
+    """Resolve `path` inside `rootfs`, following symlinks as if `rootfs` were `/`.
 
-    This is only safe while nothing modifies `root`. Raise RuntimeRefused for a symlink loop.
+    This is only safe while nothing modifies `rootfs`. Raise RuntimeRefused for a symlink loop.
     """
     waiting = [part for part in path.split("/") if part not in ("", ".")][::-1]
     there: list[str] = []
@@ -103,7 +103,7 @@ def resolve_inside(root: Path, path: str) -> Path:
         if part == "..":
             there = there[:-1]
             continue
-        candidate = root.joinpath(*there, part)
+        candidate = rootfs.joinpath(*there, part)
         if not candidate.is_symlink():
             there.append(part)
             continue
@@ -113,16 +113,16 @@ def resolve_inside(root: Path, path: str) -> Path:
         target = str(candidate.readlink())
         there = [] if target.startswith("/") else there
         waiting += [step for step in target.split("/") if step not in ("", ".")][::-1]
-    return root.joinpath(*there)
+    return rootfs.joinpath(*there)
 
 
-def open_without_links(root: Path, inside: Path, opened: ExitStack) -> Path:
-    """Open a file or folder below `root`, and return a path that refers to it while it is open.
+def open_without_links(rootfs: Path, inside: Path, opened: ExitStack) -> Path:
+    """Open a file or folder below `rootfs`, and return a path that refers to it while it is open.
 
     A running container could replace any part of `inside` with a link. Raise OSError if it has.
     """
     descriptor = None
-    for part in (root, *inside.parts):
+    for part in (rootfs, *inside.parts):
         descriptor = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=descriptor)
         opened.callback(os.close, descriptor)
         if stat.S_ISLNK(os.fstat(descriptor).st_mode):
@@ -146,16 +146,16 @@ def create_folder(path: Path) -> None:
                 os.chown(made, 0, 0)
 
 
-def read_inside(root: Path, path: str) -> str:
-    """Read a small text file from a container's root, or return "" if it can't be read.
+def read_inside(rootfs: Path, path: str) -> str:
+    """Read a small text file from a container's rootfs, or return "" if it can't be read.
 
     A running container could replace the file with a FIFO or a device, so only a regular file is
     read.
     """
     try:
         with ExitStack() as opened:
-            inside = resolve_inside(root, path).relative_to(root)
-            pinned_file = open_without_links(root, inside, opened)
+            inside = resolve_inside(rootfs, path).relative_to(rootfs)
+            pinned_file = open_without_links(rootfs, inside, opened)
             if not stat.S_ISREG(pinned_file.stat().st_mode):
                 return ""
             with pinned_file.open("rb") as file:
@@ -164,12 +164,12 @@ def read_inside(root: Path, path: str) -> str:
         return ""
 
 
-def check_account_files(root: Path) -> None:
+def check_account_files(rootfs: Path) -> None:
     """Raise RuntimeRefused if runc would wait forever when it reads the users and groups."""
     for name in ACCOUNT_FILES:
-        path = resolve_inside(root, name)
+        path = resolve_inside(rootfs, name)
         mode = path.lstat().st_mode if os.path.lexists(path) else 0
-        check_account_file(name, f"/{path.relative_to(root)}", mode)
+        check_account_file(name, f"/{path.relative_to(rootfs)}", mode)
 
 
 def is_empty(folder: Path) -> bool:

@@ -1,20 +1,20 @@
-"""Validate the request that begins a rotation of the root. `root_rotation.py` ends it."""
+"""Validate the request that begins a rotation of the root. `ca_rotation.py` ends it."""
 
 from collections.abc import Callable
 
 from swarm import api
-from swarm.manager.core.cluster.root_rotation import manager_ids
+from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.cluster import require_cluster
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.cluster import roots
+from swarm.model.cluster import ca
 from swarm.model.limits import FORMER_ROOTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.units import join_names
 
-CreateRoot = Callable[[api.Cluster], roots.NewRoot]
+CreateRoot = Callable[[api.Cluster], ca.NewRoot]
 
 
 def begin_rotation(
@@ -72,9 +72,9 @@ def check_oldest_root(
     former_roots = require_cluster(view).former_roots
     if len(former_roots) < FORMER_ROOTS_MAX:
         return
-    oldest_id = roots.root_id_of(former_roots[-1].certificate_pem)
-    nodes = [n for n in view.nodes() if roots.issuer_of(n) == oldest_id and n.id != except_node_id]
-    if needed := list(map(hostname_of, roots.nodes_to_wait_for((), nodes, manager_ids(view)))):
+    oldest_id = ca.root_id_of(former_roots[-1].certificate_pem)
+    nodes = [n for n in view.nodes() if ca.issuer_of(n) == oldest_id and n.id != except_node_id]
+    if needed := list(map(hostname_of, ca.nodes_to_wait_for((), nodes, manager_ids(view)))):
         raise FailedPrecondition(
             f"Node {join_names(needed)} has missed {FORMER_ROOTS_MAX} rotations, and another one "
             "would lock it out. Start that node, or remove it."

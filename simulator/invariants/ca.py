@@ -7,12 +7,12 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 
 from simulator.violation import Violation
+from simulator.world.ca import FIRST_ROOT, can_verify
 from simulator.world.machine import Machine
-from simulator.world.roots import FIRST_ROOT, can_verify
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.store import StoreChange, View
-from swarm.model.cluster.roots import is_rotating, trusted_roots
+from swarm.model.cluster.ca import is_rotating, trusted_roots
 
 REACHABLE = "every ready node can reach the managers during a rotation"
 KEPT_FROM_THIEF = "no removed manager's disk holds the new key"
@@ -20,7 +20,7 @@ KEPT_FROM_THIEF = "no removed manager's disk holds the new key"
 _KEY_PATTERN = rb"<root key \d+>"
 
 
-class RootInvariants:
+class CaInvariants:
     def __init__(self, machine_of: Callable[[str], Machine]) -> None:
         self._machine_of = machine_of
         self.trusted = [FIRST_ROOT]
