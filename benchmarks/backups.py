@@ -23,7 +23,7 @@ from benchmarks.report import Report, Row, run_benchmark
 from swarm import api
 from swarm.security.certificates import Role
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.driver import TaskRun
 from swarm.worker.volumes.programs import find_program
 from tests.support.volumes.nodes import StepNode, StepNodes
 

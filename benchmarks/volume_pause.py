@@ -18,9 +18,9 @@ from pathlib import Path
 from benchmarks.report import Report, Row, run_benchmark
 from swarm import api
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
+from swarm.worker.runtime.driver import Identity, TaskRun
 from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity, TaskRun
 from swarm.worker.volumes.passes import RSYNC_FLAGS
 from swarm.worker.volumes.snapshot import take_snapshot
 

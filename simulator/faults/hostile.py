@@ -74,8 +74,8 @@ class Hostile:
 
 def accepted(spec: api.ServiceSpec) -> api.ServiceSpec:
     """Return the spec if it is within the API's size limits, and a minimal spec otherwise."""
-    excess = clamp_message(spec, FROM_USER)
+    violation = clamp_message(spec, FROM_USER)
     plain = api.ServiceSpec()
     plain.annotations.name = spec.annotations.name
     plain.task.container.image = "image:0"
-    return plain if excess else spec
+    return plain if violation else spec

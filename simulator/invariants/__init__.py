@@ -52,7 +52,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.cluster.recovery import NewCluster
 from swarm.manager.core.consensus.consensus import AppliedEntry
 from swarm.manager.core.store import Store, StoreChange, View
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.driver import TaskRun
 
 
 class Invariants:

@@ -27,7 +27,7 @@ from swarm.model.services.tasks import is_terminal
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Route, link_device, strip_prefix
 from swarm.worker.core.network.reservations import Published
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.driver import TaskRun
 
 
 def check_start(router: Router, run: TaskRun, lost_node_ids: Collection[str]) -> None:

@@ -86,7 +86,9 @@ class TransferInvariants:
     def _check_alone(self, transfer: api.Transfer) -> None:
         for other in self._running.values():
             is_sibling = transfer.set_id and transfer.set_id == other.set_id
-            if is_sibling and {transfer.gate.stage, other.gate.stage} != {api.BACKUP_STAGE_UPLOAD}:
+            if is_sibling and {transfer.barrier.stage, other.barrier.stage} != {
+                api.BACKUP_STAGE_UPLOAD
+            }:
                 continue
             if not _uses_of(transfer).isdisjoint(_uses_of(other)):
                 raise Violation(

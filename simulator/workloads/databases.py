@@ -14,7 +14,7 @@ from swarm import api
 from swarm.manager.core.scheduler.nodes import count_nodes, is_available
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes.holds import may_return
+from swarm.manager.core.volumes.locks import may_return
 from swarm.manager.core.volumes.records import get_record, records_of_task
 from swarm.model.services.tasks import data_of, is_desired_running
 

@@ -70,7 +70,7 @@ def _check_placement(view: View, outdated: list[api.VolumeRecord]) -> None:
         if affinity is None:
             continue
         for row in outdated:
-            if row.name in affinity.node_ids_by_volume and not affinity.obstacle_on(row.node_id):
+            if row.name in affinity.node_ids_by_volume and not affinity.why_unfit_on(row.node_id):
                 raise Violation(
                     "a restored cluster starts no task on abandoned data",
                     f"{task.service_name} would start on {row.id}",

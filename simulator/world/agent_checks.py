@@ -11,7 +11,7 @@ from swarm.manager.core.store import RowKey
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.core.task import Phase, TaskStateMachine
-from swarm.worker.runtime.port import TaskFile, TaskRun
+from swarm.worker.runtime.driver import TaskFile, TaskRun
 
 # Each secret or config holds a mark and its own name, so leaked or swapped data is easy to detect.
 SECRET_MARK = b"the secret bytes of "

@@ -26,7 +26,7 @@ from swarm.manager.core.controlapi import cluster as bootstrap
 from swarm.manager.core.effects import Effect
 from swarm.manager.core.events import Event
 from swarm.manager.core.store import Store, View
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.driver import TaskRun
 
 
 class Observer(Protocol):

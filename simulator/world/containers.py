@@ -16,14 +16,7 @@ from simulator.world.loop import Loop, Signal
 from swarm import api
 from swarm.model.volumes import is_named_volume, writable_sources
 from swarm.worker.core import events
-from swarm.worker.runtime.mounts import (
-    check_required,
-    container_mounts,
-    volume_names,
-    volume_targets,
-    writable_volumes,
-)
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     ContainerState,
     Endpoint,
     Exit,
@@ -33,6 +26,13 @@ from swarm.worker.runtime.port import (
     RuntimeRefused,
     Started,
     TaskRun,
+)
+from swarm.worker.runtime.mounts import (
+    check_required,
+    container_mounts,
+    volume_names,
+    volume_targets,
+    writable_volumes,
 )
 from swarm.worker.runtime.volumes import node_volume
 

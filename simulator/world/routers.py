@@ -27,7 +27,7 @@ from swarm.worker.core.network.facts import (
     strip_prefix,
 )
 from swarm.worker.core.network.reservations import Published
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.driver import TaskRun
 
 if TYPE_CHECKING:
     from simulator.world.machine import Machine

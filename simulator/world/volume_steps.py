@@ -20,15 +20,15 @@ if TYPE_CHECKING:
     from simulator.world.agent_host import AgentHost
 
 
-class _Gate(NamedTuple):
+class _Barrier(NamedTuple):
     """A step waits for ContinueStep, which it is sent. After `timeout_s`, it is sent None."""
 
-    awaited: api.BackupGate
+    awaited: api.BackupBarrier
     timeout_s: float | None = None
 
 
-# A step yields the seconds that its next part takes, or a gate.
-_Work = Generator[float | _Gate, effects.ContinueStep | None, None]
+# A step yields the seconds that its next part takes, or a barrier.
+_Work = Generator[float | _Barrier, effects.ContinueStep | None, None]
 # While faults are injected, a share of a step's parts meets a full disk or a failing target. Each
 # machine draws its share. If all had the highest, half of the stacks' backups would fail.
 _FAILURE_RATES = (0.0, 0.01, 0.03)
@@ -58,7 +58,7 @@ class StepRunner:
         self.replaced: dict[str, dict[str, Volume]] = {}
         # The ids of the transfers whose volumes are installed, and weren't reverted.
         self.installed_ids: set[str] = set()
-        self._opener_by_gate: dict[
+        self._opener_by_barrier: dict[
             tuple[str, int], Callable[[effects.ContinueStep | None], None]
         ] = {}
 
@@ -69,7 +69,7 @@ class StepRunner:
                 result = api.StepResult(step_id=step.id)
                 self._continue(step, self._carry_out(step, result), result)
             case effects.ContinueStep(step_id, stage):
-                if opener := self._opener_by_gate.get((step_id, stage)):
+                if opener := self._opener_by_barrier.get((step_id, stage)):
                     self._agent.call_later(0.001, opener, effect)
             case effects.CancelStep(step_id):
                 # The step goes on for a moment, and may even reach its end.
@@ -99,25 +99,25 @@ class StepRunner:
             self._end(api.StepResult(step_id=step.id, error=str(error)))
         else:
             resume = partial(self._continue, step, work, result)
-            if isinstance(awaited, _Gate):
-                self._wait_at_gate(step.id, awaited, resume)
+            if isinstance(awaited, _Barrier):
+                self._wait_at_barrier(step.id, awaited, resume)
             else:
                 self._agent.call_later(awaited, resume)
 
-    def _wait_at_gate(
-        self, step_id: str, gate: _Gate, resume: Callable[[effects.ContinueStep | None], None]
+    def _wait_at_barrier(
+        self, step_id: str, barrier: _Barrier, resume: Callable[[effects.ContinueStep | None], None]
     ) -> None:
-        key = step_id, gate.awaited.stage
+        key = step_id, barrier.awaited.stage
 
-        def open_gate(opened: effects.ContinueStep | None) -> None:
-            if self._opener_by_gate.get(key) is open_gate:
-                del self._opener_by_gate[key]
+        def open_barrier(opened: effects.ContinueStep | None) -> None:
+            if self._opener_by_barrier.get(key) is open_barrier:
+                del self._opener_by_barrier[key]
                 resume(opened)
 
-        self._opener_by_gate[key] = open_gate
-        if gate.timeout_s is not None:
-            self._agent.call_later(gate.timeout_s, open_gate, None)
-        self._agent.submit(events.StepWaits(step_id, gate.awaited))
+        self._opener_by_barrier[key] = open_barrier
+        if barrier.timeout_s is not None:
+            self._agent.call_later(barrier.timeout_s, open_barrier, None)
+        self._agent.submit(events.StepWaits(step_id, barrier.awaited))
 
     def _end(self, result: api.StepResult) -> None:
         if self.running.pop(result.step_id, None) is not None:
@@ -168,22 +168,22 @@ class StepRunner:
 
     def _back_up(self, step: api.VolumeStep, backup: api.VolumeBackup) -> _Work:
         asked, loop = step.back_up, self._cluster.loop
-        has_gate, is_together = asked.HasField("gate"), True
-        if has_gate:
+        has_barrier, is_together = asked.HasField("barrier"), True
+        if has_barrier:
             yield self._rng.uniform(0.0, 0.5)  # The first pass.
-            yield _Gate(api.BackupGate(stage=api.BACKUP_STAGE_PAUSE))
+            yield _Barrier(api.BackupBarrier(stage=api.BACKUP_STAGE_PAUSE))
             yield self._rng.uniform(0.01, 0.3)  # The tasks freeze.
         snapshot = Snapshot(backup, self._copy_volumes(step.volumes), paused_at=loop.now)
         backup.taken_at_ns = self._agent.machine.clock.unix_ns(loop.now)
-        if has_gate:
+        if has_barrier:
             pause_id = str(self._cluster.new_number())
-            awaited = api.BackupGate(stage=api.BACKUP_STAGE_RESUME, pause_id=pause_id)
-            opened = yield _Gate(awaited, asked.max_pause_ns / NS_PER_SECOND)
+            awaited = api.BackupBarrier(stage=api.BACKUP_STAGE_RESUME, pause_id=pause_id)
+            opened = yield _Barrier(awaited, asked.max_pause_ns / NS_PER_SECOND)
             # The pauser keeps the limit, even if the agent's process is stopped.
             limit_at = snapshot.paused_at + asked.max_pause_ns / NS_PER_SECOND
             snapshot.resumed_at = min(loop.now, limit_at)
             is_together = opened is not None and opened.is_together and loop.now < limit_at
-            yield _Gate(api.BackupGate(stage=api.BACKUP_STAGE_UPLOAD))
+            yield _Barrier(api.BackupBarrier(stage=api.BACKUP_STAGE_UPLOAD))
         yield self._rng.uniform(0.05, 1.0)
         backup.series, backup.hostname = asked.series, self._agent.name
         backup.volumes.extend(step.volumes)

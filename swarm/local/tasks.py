@@ -16,8 +16,8 @@ from swarm.local.record import LocalNode
 from swarm.model.nodes.runtimes import DRIVERS
 from swarm.worker.builds.sandbox import list_sandboxes, remove_sandbox
 from swarm.worker.network.router import remove_router
+from swarm.worker.runtime.driver import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import driver_class
 
 

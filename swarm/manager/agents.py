@@ -93,11 +93,11 @@ class Agents:
 
         Calls that don't finish before the timeout are omitted, but continue in the background.
         """
-        turns = asyncio.Semaphore(_CONCURRENT_CALLS)
+        limit = asyncio.Semaphore(_CONCURRENT_CALLS)
         answers: dict[str, Answer] = {}
 
         async def ask(node_id: str, address: str) -> None:
-            async with turns, self.open_channel(address, node_id) as channel:
+            async with limit, self.open_channel(address, node_id) as channel:
                 try:
                     answers[node_id] = await call(channel, node_id)
                 except grpc.aio.AioRpcError as error:
@@ -123,10 +123,10 @@ class Usages:
         """Yield usage samples forever. If `tasks_now` returns None, sample all running tasks."""
         channels: dict[tuple[str, str], grpc.aio.Channel] = {}
         clock = asyncio.get_running_loop().time
-        turns = asyncio.Semaphore(_CONCURRENT_USAGE_CALLS)
+        limit = asyncio.Semaphore(_CONCURRENT_USAGE_CALLS)
 
         async def ask(place: tuple[str, str], task_ids: list[str]) -> list[api.TaskUsage]:
-            async with turns:
+            async with limit:
                 if place not in channels:
                     channels[place] = self._agents.open_channel(*place)
                 return await _measure_usage(channels[place], place[1], task_ids)

@@ -86,7 +86,7 @@ def used_node_ids(transfer: api.Transfer) -> list[str]:
     return list(dict.fromkeys(filter(None, [transfer.node_id, transfer.to_node_id])))
 
 
-def held_node_ids(transfer: api.Transfer) -> list[str]:
+def locked_node_ids(transfer: api.Transfer) -> list[str]:
     """Return the nodes on which no task may use the transfer's volumes now."""
     return used_node_ids(transfer) if transfer.phase >= api.TRANSFER_PHASE_STOPPING else []
 
@@ -98,9 +98,9 @@ def kept_id_of(transfer_id: str, node_id: str) -> str:
     return hashlib.sha256(f"{transfer_id} {node_id}".encode()).hexdigest()[:_KEPT_ID_LENGTH]
 
 
-def gate_report_id(step_id: str) -> str:
+def barrier_report_id(step_id: str) -> str:
     """Return the id under which a node reports the stage that a running step waits for."""
-    return f"{step_id}.gate"
+    return f"{step_id}.barrier"
 
 
 def find_result(node: api.Node | None, step_id: str) -> api.StepResult | None:

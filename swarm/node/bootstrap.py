@@ -268,6 +268,6 @@ def describe_node(config: NodeConfig) -> api.NodeDescription:
         ),
         routes=sorted(read_routes()),
     )
-    if excess := clamp_message(description, FROM_NODE):
-        log.warning("Managers don't accept all that this node reports about itself: %s", excess)
+    if violation := clamp_message(description, FROM_NODE):
+        log.warning("Managers don't accept all that this node reports about itself: %s", violation)
     return description

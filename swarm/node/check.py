@@ -32,8 +32,8 @@ from swarm.node.runc_escapes import warn_of_escapes
 from swarm.node.state import StateFolder
 from swarm.node.state_format import check_format
 from swarm.worker.builds.sandbox import list_missing_programs
+from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
-from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.programs import PACKAGE_BY_PROGRAM, locate_program

@@ -32,13 +32,13 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.node import NodeNetwork
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.network.router import Router
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.runtime.mounts import (
     check_bind_sources,
     check_required,
     local_folders,
     writable_volumes,
 )
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.session import ManagerStreams, OpenChannel
 from swarm.worker.vitals import Vitals
 from swarm.worker.volumes.steps import Steps

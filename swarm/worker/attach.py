@@ -15,7 +15,7 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
 from swarm.worker.output_buffer import OutputBuffer
-from swarm.worker.runtime import port
+from swarm.worker.runtime import driver
 
 Call = grpc.aio.StreamStreamCall[api.AttachOutput, api.AttachInput]
 ErrorText = Callable[[Exception], str]
@@ -23,7 +23,7 @@ _DRAIN_S = 1.0
 
 
 async def attach(
-    runtime: port.Runtime,
+    runtime: driver.Runtime,
     request: api.AttachRequest,
     call: Call,
     error_text: ErrorText,
@@ -44,7 +44,7 @@ async def attach(
         attached.tty, attached.stdin = attachment.tty, attachment.stdin
         output = attachment.output()
     else:  # The task has already exited, so send its log instead.
-        output = runtime.logs(request.task_id, port.LogQuery(follow=True))
+        output = runtime.logs(request.task_id, driver.LogQuery(follow=True))
 
     async def send_all() -> None:
         if await _try_send(call, api.AttachOutput(attached=attached)):
@@ -61,7 +61,7 @@ async def attach(
 
 
 async def execute(
-    runtime: port.Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
+    runtime: driver.Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
 ) -> None:
     """Run a command in a task and relay its stdio.
 
@@ -89,7 +89,7 @@ async def execute(
         process = await _start_process(runtime.exec(request.task_id, _exec_options(command, size)))
     except Exception as error:
         exit_ = api.AttachExit(message=error_text(error))
-        if isinstance(error, port.RuntimeFailed) and error.exit_code is not None:
+        if isinstance(error, driver.RuntimeFailed) and error.exit_code is not None:
             exit_.exit_code = error.exit_code
         await _finish_call(call, exit_)
         return
@@ -100,9 +100,9 @@ async def execute(
     await _bridge_stdio(call, process, _send_output(call, process.output(), wait_exit, error_text))
 
 
-async def _start_process(starting: Coroutine[None, None, port.ExecProcess]) -> port.ExecProcess:
+async def _start_process(starting: Coroutine[None, None, driver.ExecProcess]) -> driver.ExecProcess:
     """Start an exec process. If cancelled, wait for it to start and then close it."""
-    begun: list[port.ExecProcess] = []
+    begun: list[driver.ExecProcess] = []
 
     async def begin() -> None:
         begun.append(await starting)
@@ -116,9 +116,9 @@ async def _start_process(starting: Coroutine[None, None, port.ExecProcess]) -> p
     return begun[0]
 
 
-def _exec_options(command: api.ExecCommand, size: api.TerminalSize) -> port.ExecOptions:
+def _exec_options(command: api.ExecCommand, size: api.TerminalSize) -> driver.ExecOptions:
     has_term = any(item.startswith("TERM=") for item in command.env)
-    return port.ExecOptions(
+    return driver.ExecOptions(
         command=tuple(command.command),
         env=(*(["TERM=xterm"] if command.tty and not has_term else []), *command.env),
         user=command.user,
@@ -147,7 +147,7 @@ async def _finish_call(call: Call, exit_: api.AttachExit) -> None:
 
 
 async def _bridge_stdio(
-    call: Call, stdio: port.Stdio | None, show: Coroutine[None, None, None]
+    call: Call, stdio: driver.Stdio | None, show: Coroutine[None, None, None]
 ) -> None:
     typing = asyncio.create_task(_forward_input(call, stdio))
     showing = asyncio.create_task(show)
@@ -172,7 +172,7 @@ async def _wait_for_hangup(call: Call) -> None:
     await asyncio.sleep(_DRAIN_S)
 
 
-async def _close_stdio(stdio: port.Stdio | None, *ways: asyncio.Task[None]) -> None:
+async def _close_stdio(stdio: driver.Stdio | None, *ways: asyncio.Task[None]) -> None:
     # Cancelling the task that reads the client's input also cancels the gRPC call.
     await cancel_and_wait(*ways)
     if stdio is not None:
@@ -181,7 +181,7 @@ async def _close_stdio(stdio: port.Stdio | None, *ways: asyncio.Task[None]) -> N
 
 async def _send_output(
     call: Call,
-    output: AsyncIterator[port.LogLine],
+    output: AsyncIterator[driver.LogLine],
     end: Callable[[], Awaitable[api.AttachExit]],
     error_text: ErrorText,
 ) -> None:
@@ -202,7 +202,7 @@ async def _send_output(
     await _send_exit(call, exit_)
 
 
-async def _forward_input(call: Call, stdio: port.Stdio | None) -> None:
+async def _forward_input(call: Call, stdio: driver.Stdio | None) -> None:
     """Forward the client's input to the process until the manager ends the call.
 
     The call stays open even if the process closes its stdin.
@@ -215,7 +215,7 @@ async def _forward_input(call: Call, stdio: port.Stdio | None) -> None:
         return
 
 
-async def _apply_input(message: api.AttachInput, stdio: port.Stdio) -> None:
+async def _apply_input(message: api.AttachInput, stdio: driver.Stdio) -> None:
     try:
         match message.WhichOneof("kind"):
             case "stdin":
@@ -226,7 +226,7 @@ async def _apply_input(message: api.AttachInput, stdio: port.Stdio) -> None:
                 await stdio.resize(message.size.rows, message.size.columns)
             case _:
                 pass
-    except (port.RuntimeFailed, port.RuntimeRefused):
+    except (driver.RuntimeFailed, driver.RuntimeRefused):
         pass
 
 
@@ -247,7 +247,7 @@ async def _send_exit(call: Call, end: api.AttachExit) -> None:
             pass
 
 
-def _output_messages(pieces: list[port.LogLine]) -> Iterator[api.AttachOutput]:
+def _output_messages(pieces: list[driver.LogLine]) -> Iterator[api.AttachOutput]:
     for stream, run in groupby(pieces, lambda piece: piece.stream):
         data = b"".join(piece.data for piece in run)
         yield api.AttachOutput(stderr=data) if stream == "stderr" else api.AttachOutput(stdout=data)

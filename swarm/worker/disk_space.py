@@ -19,7 +19,7 @@ from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.images.engine import image_engine
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.probe import PROBE_REFERENCE
-from swarm.worker.runtime.port import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.folders import Folders
 
 log = logging.getLogger(__name__)

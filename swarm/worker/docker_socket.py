@@ -17,7 +17,7 @@ from swarm.host.sockets.unix_path import is_listening, listen_at, short_path
 from swarm.model.docker.access import Access, access_of
 from swarm.model.limits import HTTP_FROM_ADMINISTRATORS, SOCKET_CONNECTIONS_PER_CONTAINER_MAX
 from swarm.worker import socket_relay
-from swarm.worker.runtime.port import RuntimeFailed, TaskRun
+from swarm.worker.runtime.driver import RuntimeFailed, TaskRun
 
 
 class TaskDockerSocket:

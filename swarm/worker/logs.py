@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from swarm import api
 from swarm.worker.output_buffer import OutputBuffer
-from swarm.worker.runtime import port
+from swarm.worker.runtime import driver
 from swarm.worker.runtime.line_joiner import LineJoiner
 
 # Wait this long for the rest of a partial line, so that other tasks' output doesn't appear in the
@@ -17,7 +17,7 @@ _STREAM_BY_NAME = {"stdout": api.LOG_STREAM_STDOUT, "stderr": api.LOG_STREAM_STD
 
 
 async def send_logs(
-    runtime: port.Runtime,
+    runtime: driver.Runtime,
     node_id: str,
     task_id: str,
     subscription_id: str,
@@ -48,10 +48,10 @@ async def send_logs(
 
 
 def _read_lines(
-    runtime: port.Runtime, task_id: str, options: api.LogOptions
-) -> AsyncIterator[port.LogLine]:
+    runtime: driver.Runtime, task_id: str, options: api.LogOptions
+) -> AsyncIterator[driver.LogLine]:
     streams = [name for name in ("stdout", "stderr") if getattr(options, name)]
-    query = port.LogQuery(
+    query = driver.LogQuery(
         follow=options.follow,
         tail=options.tail if options.tail >= 0 else None,
         since_ns=options.since_ns,
@@ -61,9 +61,9 @@ def _read_lines(
     return runtime.logs(task_id, query)
 
 
-async def _next_lines(buffer: OutputBuffer, joiner: LineJoiner) -> list[port.LogLine]:
+async def _next_lines(buffer: OutputBuffer, joiner: LineJoiner) -> list[driver.LogLine]:
     """Return the buffered lines, waiting for at least one. Return [] at the end of the log."""
-    lines: list[port.LogLine] = []
+    lines: list[driver.LogLine] = []
     while not lines:
         try:
             async with asyncio.timeout(UNFINISHED_S if joiner.has_partial else None):

@@ -68,8 +68,8 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
+from swarm.worker.runtime.driver import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.monitor.identity import boot_id, start_time
-from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import (
     Choice,
     choose_runtime,

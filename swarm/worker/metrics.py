@@ -43,8 +43,8 @@ from swarm.worker.actions import (
     Durations,
 )
 from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.runtime.driver import Runtime, Stats, Traffic
 from swarm.worker.runtime.measured import measure_node_traffic
-from swarm.worker.runtime.port import Runtime, Stats, Traffic
 
 # The agent drops a request after this time. swarmd stops waiting for the answer much earlier.
 _ANSWER_TIMEOUT_S = 10.0

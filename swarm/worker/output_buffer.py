@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from swarm.worker.runtime.port import LogLine
+from swarm.worker.runtime.driver import LogLine
 
 # A manager handles this many lines in about a millisecond.
 BATCH_LINES = 500

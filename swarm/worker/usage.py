@@ -16,7 +16,7 @@ from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import is_folder
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, Started, Stats
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused, Started, Stats
 from swarm.worker.vitals import measure_memory
 from swarm.worker.volumes.sizes import VolumeSizes
 

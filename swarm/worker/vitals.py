@@ -11,7 +11,7 @@ from pathlib import Path
 from swarm.images.room import is_disk_full_error
 from swarm.worker.core import events
 from swarm.worker.core.conditions import has_full_disk
-from swarm.worker.runtime.port import Runtime
+from swarm.worker.runtime.driver import Runtime
 
 # A measurement takes well under a millisecond, and a disk can fill within seconds.
 MEASURE_PERIOD_S = 1.0

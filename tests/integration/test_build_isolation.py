@@ -24,8 +24,8 @@ from swarm.worker.core.network import facts
 from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.router import Router
+from swarm.worker.runtime.driver import Identity, RuntimeRefused
 from swarm.worker.runtime.oci.rootfs import mount_file_system, unmount
-from swarm.worker.runtime.port import Identity, RuntimeRefused
 from tests.support.agent.builder import Builder, open_builder
 from tests.support.linux.leftovers import list_processes_with, network_files_of
 from tests.support.needs import OCI, needs

@@ -17,7 +17,7 @@ from swarm import api
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.model.docker.access import Access
 from swarm.version import VERSION
-from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime
 from tests.support.docker.cli import DockerCli, call, swarm_header
 from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemons, settled

@@ -16,7 +16,7 @@ from swarm.images.context import Folder
 from swarm.model.images.login import Login
 from swarm.worker.runtime.docker import loopback_registry
 from swarm.worker.runtime.docker.images import DockerImages
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 from tests.support.agent.builder import Builder, open_builder
 from tests.support.needs import OCI, needs
 

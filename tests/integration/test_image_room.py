@@ -36,7 +36,7 @@ from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.linux.disks import mount_tmpfs

@@ -22,9 +22,12 @@ def create_together(sdk: Client, subnet_by_name: dict[str, str]) -> list[str]:
 
 def test_one_of_two_overlapping_networks_wins_each_time(sdk: Client) -> None:
     for number in range(200):
-        rivals = {f"a{number}": f"172.30.{number}.0/24", f"b{number}": f"172.30.{number}.128/25"}
-        winner, loser = create_together(sdk, rivals)
-        assert winner in rivals.values()
+        conflicting = {
+            f"a{number}": f"172.30.{number}.0/24",
+            f"b{number}": f"172.30.{number}.128/25",
+        }
+        winner, loser = create_together(sdk, conflicting)
+        assert winner in conflicting.values()
         assert f"overlaps with {winner}" in loser
 
 

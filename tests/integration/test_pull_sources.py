@@ -27,8 +27,8 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.docker.runtime import DockerRuntime
+from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
 from tests.support.agent.builder import Builder
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.agent.runtimes import make_run

@@ -36,7 +36,7 @@ from swarm.worker.network.dns_process import DnsProcess
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_namespace
 from swarm.worker.network.router import Router, RouterError, remove_router
-from swarm.worker.runtime.port import Identity, TaskNetwork
+from swarm.worker.runtime.driver import Identity, TaskNetwork
 from swarm.worker.runtime.processes import ProcessId, is_alive, send_signal
 from tests.support.agent.routes import RouteFeed
 from tests.support.needs import needs

@@ -28,11 +28,7 @@ from swarm.worker.logs import send_logs
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE, write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
-from swarm.worker.runtime.measured import CGROUPS, is_unified, read_group
-from swarm.worker.runtime.oci import devices
-from swarm.worker.runtime.oci.cgroup import DEPLOYERS_GROUP, default_pids_limit
-from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     Attachment,
     ContainerState,
     ExecOptions,
@@ -47,6 +43,10 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
+from swarm.worker.runtime.measured import CGROUPS, is_unified, read_group
+from swarm.worker.runtime.oci import devices
+from swarm.worker.runtime.oci.cgroup import DEPLOYERS_GROUP, default_pids_limit
+from swarm.worker.runtime.oci.runtime import OciRuntime
 from tests.support.agent.runtimes import fetch, first_line, make_run
 from tests.support.images.database import DATABASE, write_database_image
 from tests.support.needs import OCI, require

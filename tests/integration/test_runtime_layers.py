@@ -23,6 +23,7 @@ import swarm
 from swarm.images.compression import zstd
 from swarm.images.room import NoRoom
 from swarm.worker.runtime import jail
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.oci.images import unpack_layer
 from swarm.worker.runtime.oci.rootfs import (
@@ -35,7 +36,6 @@ from swarm.worker.runtime.oci.rootfs import (
     unmount,
     unmount_below,
 )
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from tests.support.needs import needs
 
 pytestmark = needs("root")

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 from tests.support.agent.probe import (
     CONTAINER_ID,
     PYTHON_MOUNTS,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.worker.runtime import port
+from swarm.worker.runtime import driver
 from tests.support.agent.routed_runtime import BACK, FRONT, RoutedRuntime, docker_only, node, sh
 from tests.support.conformance.links import (  # noqa: F401
     test_host_shares_the_network_and_none_has_loopback,
@@ -33,5 +33,5 @@ async def test_docker_network_goes_with_its_last_container(node: RoutedRuntime):
 async def test_router_error_is_the_reason_for_a_failed_start(node: RoutedRuntime):
     await node.runtime.prepare(sh("t1", "true", networks=(FRONT,)))
     await node.router.close()
-    with pytest.raises(port.RuntimeFailed, match="to network front: the router is closed"):
+    with pytest.raises(driver.RuntimeFailed, match="to network front: the router is closed"):
         await node.runtime.start("t1")

@@ -16,11 +16,7 @@ from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.builtin_images.probe import PROGRAMS, build_elf
-from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.oci import bundle
-from swarm.worker.runtime.oci.rootfs import mount_file_system, unmount
-from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     ContainerState,
     ExecOptions,
     HealthStatus,
@@ -31,6 +27,10 @@ from swarm.worker.runtime.port import (
     RuntimeRefused,
     TaskRun,
 )
+from swarm.worker.runtime.monitored.power_failure import kill_node
+from swarm.worker.runtime.oci import bundle
+from swarm.worker.runtime.oci.rootfs import mount_file_system, unmount
+from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from tests.support.agent.runtimes import first_line, make_run
 from tests.support.needs import OCI, needs, require

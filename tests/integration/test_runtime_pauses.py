@@ -15,8 +15,8 @@ import pytest
 
 from swarm import api
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
+from swarm.worker.runtime.driver import ExecOptions, HealthStatus, Identity, RuntimeConfig
 from swarm.worker.runtime.pauses import PauseFailed
-from swarm.worker.runtime.port import ExecOptions, HealthStatus, Identity, RuntimeConfig
 from swarm.worker.runtime.select import driver_class
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.outcome import StepFailed
@@ -32,7 +32,7 @@ _MS = 1_000_000
 # This program is an agent that pauses the tasks, and then hangs.
 _AGENT = """
 import asyncio, pathlib, sys
-from swarm.worker.runtime.port import Identity, RuntimeConfig
+from swarm.worker.runtime.driver import Identity, RuntimeConfig
 from swarm.worker.runtime.select import driver_class
 async def main(kind, folder, name, socket):
     config = RuntimeConfig(pathlib.Path(folder), Identity(name, "n1"), socket)

@@ -15,10 +15,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.monitor.identity import process_identity
-from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.monitored.task_dir import TaskDir
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     ContainerState,
     ExecOptions,
     HealthStatus,
@@ -29,6 +26,9 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
+from swarm.worker.runtime.monitor.identity import process_identity
+from swarm.worker.runtime.monitored.power_failure import kill_node
+from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
 from tests.support.agent.runtimes import fetch, first_line, make_run
@@ -189,7 +189,7 @@ async def test_an_agent_that_was_killed_finds_its_tasks(tmp_path: Path, runtime:
 import asyncio, os, signal
 from pathlib import Path
 from swarm import api
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.driver import TaskRun
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 async def main():
     runtime = ProcessRuntime(Path({str(tmp_path / "process")!r}))

@@ -8,7 +8,7 @@ import pytest
 
 from swarm.model.images.reference import is_demo
 from swarm.worker.runtime.builtin_images import demo
-from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.select import choose_runtime, driver_class
 
 

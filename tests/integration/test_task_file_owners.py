@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from swarm.worker.runtime.port import TaskFile
+from swarm.worker.runtime.driver import TaskFile
 from swarm.worker.runtime.task_files import TaskFiles
 from tests.support.needs import needs
 

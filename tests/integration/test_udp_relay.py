@@ -11,7 +11,7 @@ import pytest
 from swarm.host.sockets import datagrams
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.ports import PortError
-from swarm.worker.runtime.port import Endpoint, Port
+from swarm.worker.runtime.driver import Endpoint, Port
 from tests.support.agent import udp
 from tests.support.agent.udp import LOOPBACK, TARGET, Node, free_port
 from tests.support.needs import needs

@@ -21,7 +21,7 @@ from swarm.model.limits import PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.tls import node_channel
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.port import LogQuery
+from swarm.worker.runtime.driver import LogQuery
 from swarm.worker.volumes import pipe
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.passes import RSYNC_FLAGS

@@ -89,7 +89,9 @@ class Blog:
 def test_backup_ends_and_the_next_is_whole(stage: str, fault) -> None:
     blog, number = Blog(), api.BackupStage.Value(f"BACKUP_STAGE_{stage}")
     blog.start(blog.owner.back_up())
-    blog.strike(fault, lambda p: p.phase == api.TRANSFER_PHASE_COPYING and p.gate.stage == number)
+    blog.strike(
+        fault, lambda p: p.phase == api.TRANSFER_PHASE_COPYING and p.barrier.stage == number
+    )
     assert len({p.node_id for p in blog.list_parts() if p.error}) <= 1, (
         "other nodes' parts are kept"
     )
@@ -110,7 +112,7 @@ def test_pause_stays_short_when_backups_follow_each_other() -> None:
     blog = Blog()
 
     def has_reached(stage: int) -> bool:
-        return all(part.gate.stage >= stage for part in blog.list_parts())
+        return all(part.barrier.stage >= stage for part in blog.list_parts())
 
     for _ in range(8):
         blog.start(blog.owner.back_up())

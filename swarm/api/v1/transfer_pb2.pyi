@@ -150,7 +150,7 @@ REPOSITORY_USE_READ: RepositoryUse.ValueType  # 3
 Global___RepositoryUse: _TypeAlias = RepositoryUse  # noqa: Y015
 
 @_typing.final
-class BackupGate(_message.Message):
+class BackupBarrier(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     STAGE_FIELD_NUMBER: _builtins.int
@@ -172,7 +172,7 @@ class BackupGate(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___BackupGate: _TypeAlias = BackupGate  # noqa: Y015
+Global___BackupBarrier: _TypeAlias = BackupBarrier  # noqa: Y015
 
 @_typing.final
 class Transfer(_message.Message):
@@ -222,7 +222,7 @@ class Transfer(_message.Message):
     WRITER_IDS_FIELD_NUMBER: _builtins.int
     SET_ID_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
-    GATE_FIELD_NUMBER: _builtins.int
+    BARRIER_FIELD_NUMBER: _builtins.int
     DAMAGE_FIELD_NUMBER: _builtins.int
     REVERT_REASON_FIELD_NUMBER: _builtins.int
     ALIASES_FIELD_NUMBER: _builtins.int
@@ -284,7 +284,7 @@ class Transfer(_message.Message):
         """The services that write to the original of a copy. They are scaled to 0 if it succeeds."""
 
     @_builtins.property
-    def gate(self) -> Global___BackupGate:
+    def barrier(self) -> Global___BackupBarrier:
         """Set in a backup that has a common pause with others."""
 
     @_builtins.property
@@ -318,14 +318,14 @@ class Transfer(_message.Message):
         writer_ids: _abc.Iterable[_builtins.str] | None = ...,
         set_id: _builtins.str = ...,
         stack: _builtins.str = ...,
-        gate: Global___BackupGate | None = ...,
+        barrier: Global___BackupBarrier | None = ...,
         damage: _builtins.str = ...,
         revert_reason: _builtins.str = ...,
         aliases: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "gate", b"gate", "meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "barrier", b"barrier", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "ended_at_ns", b"ended_at_ns", "error", b"error", "gate", b"gate", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "revert_reason", b"revert_reason", "set_id", b"set_id", "sources", b"sources", "stack", b"stack", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "backup", b"backup", "barrier", b"barrier", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "ended_at_ns", b"ended_at_ns", "error", b"error", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "revert_reason", b"revert_reason", "set_id", b"set_id", "sources", b"sources", "stack", b"stack", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -400,7 +400,7 @@ class BackUpStep(_message.Message):
     CHECK_ALL_FIELD_NUMBER: _builtins.int
     PART_FIELD_NUMBER: _builtins.int
     WHOLE_SET_ID_FIELD_NUMBER: _builtins.int
-    GATE_FIELD_NUMBER: _builtins.int
+    BARRIER_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     max_pause_ns: _builtins.int
     """With 0, the tasks aren't paused."""
@@ -428,7 +428,7 @@ class BackUpStep(_message.Message):
         """The parts of stack backups expire only each other, and never the part of `whole_set_id`."""
 
     @_builtins.property
-    def gate(self) -> Global___BackupGate:
+    def barrier(self) -> Global___BackupBarrier:
         """If set, the step waits for each stage. This field changes while the step runs."""
 
     def __init__(
@@ -445,11 +445,11 @@ class BackUpStep(_message.Message):
         check_all: _builtins.bool = ...,
         part: _backup_pb2.BackupPart | None = ...,
         whole_set_id: _builtins.str = ...,
-        gate: Global___BackupGate | None = ...,
+        barrier: Global___BackupBarrier | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["gate", b"gate", "part", b"part", "repository", b"repository"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["barrier", b"barrier", "part", b"part", "repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "check", b"check", "check_all", b"check_all", "gate", b"gate", "keep", b"keep", "max_pause_ns", b"max_pause_ns", "part", b"part", "repository", b"repository", "series", b"series", "task_id", b"task_id", "whole_set_id", b"whole_set_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "barrier", b"barrier", "before", b"before", "check", b"check", "check_all", b"check_all", "keep", b"keep", "max_pause_ns", b"max_pause_ns", "part", b"part", "repository", b"repository", "series", b"series", "task_id", b"task_id", "whole_set_id", b"whole_set_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1017,8 +1017,8 @@ class StepResult(_message.Message):
         """These fields are set by a BackUpStep. See BackupStatus for `warning`."""
 
     @_builtins.property
-    def awaited(self) -> Global___BackupGate:
-        """A step that waits at its gate reports this under its id with the suffix ".gate". It has the
+    def awaited(self) -> Global___BackupBarrier:
+        """A step that waits at its barrier reports this under its id with the suffix ".barrier". It has the
         stage that the step waits for, and the id of its pause while that lasts.
         """
 
@@ -1033,7 +1033,7 @@ class StepResult(_message.Message):
         checked: _builtins.bool = ...,
         damage: _builtins.str = ...,
         is_last_missing: _builtins.bool = ...,
-        awaited: Global___BackupGate | None = ...,
+        awaited: Global___BackupBarrier | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "backup", b"backup"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...

@@ -17,7 +17,7 @@ from swarm.model.cluster.ca import issuer_of, root_id_of
 from swarm.model.units import join_names
 
 # Healthy nodes renew within this time, and aren't worth a line.
-_PATIENCE_S = 3.0
+_HINT_DELAY_S = 3.0
 
 
 @docker_command(
@@ -56,7 +56,7 @@ def wait_for_rotation(client: Client, *, quiet: bool = False) -> None:
     try:
         for awaited in follow_rotation(client):
             line = _describe_wait(awaited)
-            if awaited and line != shown and not quiet and time.monotonic() > began + _PATIENCE_S:
+            if awaited and line != shown and not quiet and time.monotonic() > began + _HINT_DELAY_S:
                 click.echo(shown := line, err=True)
     except KeyboardInterrupt:
         click.echo("The rotation continues. See `swarmctl explain cluster`.", err=True)

@@ -151,7 +151,7 @@ class _Upgrade:
             machine = found.get(view.node.id)
             problems += (f"{name_of(view)}: {p}" for p in self._admit_node(view, machine, nodes))
         chosen = [view for view in nodes if view.node.id in self._machine_by_node_id]
-        problems += self._find_obstacles([view for view in nodes if view not in chosen])
+        problems += self._find_unmet_preconditions([view for view in nodes if view not in chosen])
         if problems:
             stop_at(self._failed_logins + problems, UNCHANGED)
         print_warnings(self._failed_logins)
@@ -213,9 +213,11 @@ class _Upgrade:
         is_broken = upgrades.is_half_upgraded(view, machine.survey.version, nodes, self.version)
         return is_broken or self._named == [machine]
 
-    def _find_obstacles(self, nodes: Sequence[api.NodeView]) -> list[str]:
+    def _find_unmet_preconditions(self, nodes: Sequence[api.NodeView]) -> list[str]:
         transfers = [view.transfer for view in self._client.transfers.list()]
-        return upgrades.find_obstacles(nodes, transfers if self._machine_by_node_id else ())
+        return upgrades.find_unmet_preconditions(
+            nodes, transfers if self._machine_by_node_id else ()
+        )
 
     def prepare_nodes(self) -> None:
         machines = self._machine_by_node_id.values()
@@ -234,7 +236,7 @@ class _Upgrade:
             view = waiting[0]
             if is_up(view):
                 advice = f"{_describe_stop(waiting)} Fix that, and run this command again."
-                stop_at(self._find_obstacles(nodes), advice)
+                stop_at(self._find_unmet_preconditions(nodes), advice)
             machine = self._machine_by_node_id.pop(view.node.id)
             problems = self._fleet.run([machine], partial(self._switch_node, view, unlock_key))
             self.print_node(view, "failed" if problems else "ready")

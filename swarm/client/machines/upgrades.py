@@ -77,7 +77,9 @@ def is_half_upgraded(
     return installed != version_of(view) or is_ahead
 
 
-def find_obstacles(others: Iterable[api.NodeView], transfers: Iterable[api.Transfer]) -> list[str]:
+def find_unmet_preconditions(
+    others: Iterable[api.NodeView], transfers: Iterable[api.Transfer]
+) -> list[str]:
     """Return why no working node may restart now."""
     problems = [
         f"{name_of(view)}: This manager is down. Start or unlock it, or run `swarmctl node demote`."

@@ -183,7 +183,7 @@ class _Server:
         origin = request.headers.get("Origin", "")
         check_encrypted(origin)
         token = (await request.read()).decode(errors="replace")
-        await self._throttle.wait_turn(request)
+        await self._throttle.obey_rate_limit(request)
         try:
             visitor = Visitor(token_id_of(token), address=sender.address)
             with self._client.clone(acts_as=visitor) as client:

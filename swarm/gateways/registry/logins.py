@@ -60,7 +60,7 @@ class Logins:
     async def _read_token(self, request: web.Request, password: str) -> str:
         if not password:
             raise RequestError("UNAUTHORIZED", "Log in with a token from `swarmctl user create`.")
-        await self._throttle.wait_turn(request)
+        await self._throttle.obey_rate_limit(request)
         try:
             return token_id_of(password)
         except SecurityError as error:

@@ -97,11 +97,11 @@ class LoginThrottle:
     """Spaces out the checks of strangers' passwords, because each one costs a call to a manager."""
 
     def __init__(self) -> None:
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def wait_turn(self, request: web.Request) -> None:
+    async def obey_rate_limit(self, request: web.Request) -> None:
         """Raise ConnectionError if the client has left, so that the queue can't grow forever."""
-        async with self._turn:
+        async with self._lock:
             if request.transport is None:
                 raise ConnectionError("The client has left.")
             await asyncio.sleep(_LOGIN_INTERVAL_S)

@@ -10,7 +10,7 @@ from swarm.manager.errors import Unavailable
 
 @dataclass(slots=True)
 class _Calls:
-    turns: asyncio.Semaphore
+    running: asyncio.Semaphore
     count: int = 0
 
 
@@ -32,7 +32,7 @@ class CallLimit:
             raise Unavailable("The calling node has too many calls in progress. Try again shortly.")
         calls.count += 1
         try:
-            async with calls.turns:
+            async with calls.running:
                 yield
         finally:
             calls.count -= 1

@@ -62,8 +62,8 @@ def check_request(request: Any, method: str) -> Any:
     if isinstance(request, Message):
         if method.startswith(_CUT):
             clamp_message(request, FROM_NODE)
-        elif method.startswith(_REFUSED) and (excess := clamp_message(request, FROM_USER)):
-            raise InvalidRequest(excess)
+        elif method.startswith(_REFUSED) and (violation := clamp_message(request, FROM_USER)):
+            raise InvalidRequest(violation)
     return request
 
 

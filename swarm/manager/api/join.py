@@ -61,7 +61,7 @@ class JoinApi(ControlRequests, JoinServicer):
     async def GetRootCertificate(  # type: ignore[override]
         self, request: api.RootCertificateRequest, context: Context
     ) -> api.RootCertificateResponse:
-        await self._wait_for_turn()
+        await self._obey_rate_limit()
         return api.RootCertificateResponse(
             certificate_pem=self.require_cluster().root_certificate_pem
         )
@@ -69,7 +69,7 @@ class JoinApi(ControlRequests, JoinServicer):
     async def PrepareJoin(  # type: ignore[override]
         self, request: api.PrepareJoinRequest, context: Context
     ) -> api.PrepareJoinResponse:
-        await self._wait_for_turn()
+        await self._obey_rate_limit()
         await self._check_token(request.token)
         host, port = partition_host_port(self.node_address())
         return api.PrepareJoinResponse(
@@ -85,7 +85,7 @@ class JoinApi(ControlRequests, JoinServicer):
     async def SendProbes(  # type: ignore[override]
         self, request: api.SendProbesRequest, context: Context
     ) -> api.SendProbesResponse:
-        await self._wait_for_turn()
+        await self._obey_rate_limit()
         await self._check_token(request.token)
         if not self._probes.try_acquire(time.monotonic()):
             raise Unavailable(TOO_MANY)
@@ -95,7 +95,7 @@ class JoinApi(ControlRequests, JoinServicer):
     async def JoinCluster(  # type: ignore[override]
         self, request: api.JoinClusterRequest, context: Context
     ) -> api.JoinClusterResponse:
-        await self._wait_for_turn()
+        await self._obey_rate_limit()
         await self._check_token(request.token)
         if not self._joins.try_acquire(time.monotonic()):
             raise Unavailable(TOO_MANY)
@@ -119,13 +119,13 @@ class JoinApi(ControlRequests, JoinServicer):
 
         A replayed request does no harm, because a certificate is useless without its key.
         """
-        await self._wait_for_turn()
+        await self._obey_rate_limit()
         node_id = key_id_of_request(request.csr_pem)
         # This manager may not know yet that the node was removed.
         await self.manager.read(_LEADER_TIMEOUT_S)
         return renew_certificate(self.store, node_id, request.csr_pem)
 
-    async def _wait_for_turn(self) -> None:
+    async def _obey_rate_limit(self) -> None:
         """Delay calls above the rate limit. If they were refused, a flood could block all joins."""
         async with self._queue:
             while not self._calls.try_acquire(time.monotonic()):  # noqa: ASYNC110 - it takes time

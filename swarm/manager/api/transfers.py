@@ -14,7 +14,7 @@ from swarm.manager.core.controlapi import objects, stack_backups, stack_restores
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.store import Ids, View, is_down
-from swarm.manager.core.transfers.turns import parts_of, waits_for
+from swarm.manager.core.transfers.concurrency_limits import parts_of, waits_for
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.groups import Group, group_of

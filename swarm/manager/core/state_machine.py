@@ -317,10 +317,10 @@ class ManagerCore:
         self, node_id: str, message: Message, now: float, out: list[fx.Effect]
     ) -> None:
         """Truncate oversized fields in an agent's message, and log a rate-limited warning."""
-        excess = clamp_message(message, FROM_NODE)
-        if excess and now >= self._limit_warned_at.get(node_id, float("-inf")) + NOTICE_PERIOD_S:
+        violation = clamp_message(message, FROM_NODE)
+        if violation and now >= self._limit_warned_at.get(node_id, float("-inf")) + NOTICE_PERIOD_S:
             self._limit_warned_at[node_id] = now
-            text = f"Node {node_id} sends more data than allowed. The rest is ignored: {excess}"
+            text = f"Node {node_id} sends more data than allowed. The rest is ignored: {violation}"
             out.append(fx.Notice(text))
 
     def _is_superseded(self, hello: api.SessionHello, out: list[fx.Effect]) -> bool:

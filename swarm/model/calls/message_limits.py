@@ -35,10 +35,10 @@ class _Walk:
 
     limits: FieldLimits
     items_seen: int = 0
-    first_excess: str = ""
+    first_violation: str = ""
 
-    def report_excess(self, path: str, excess: str) -> None:
-        self.first_excess = self.first_excess or f"{path}: {excess}"
+    def report_violation(self, path: str, violation: str) -> None:
+        self.first_violation = self.first_violation or f"{path}: {violation}"
 
     def admit_items(self, path: str, count: int, count_max: int) -> int:
         """Count the entries of a list or map, and return how many of them may stay."""
@@ -46,9 +46,9 @@ class _Walk:
         kept = min(count, count_max, total_max - self.items_seen)
         self.items_seen += kept
         if count > count_max:
-            self.report_excess(path, f"{count} entries are too many (at most {count_max})")
+            self.report_violation(path, f"{count} entries are too many (at most {count_max})")
         elif count > kept:
-            self.report_excess(path, f"all lists together are too long (at most {total_max})")
+            self.report_violation(path, f"all lists together are too long (at most {total_max})")
         return kept
 
 
@@ -66,7 +66,7 @@ def clamp_message(message: Message, limits: FieldLimits) -> str:
     """
     walk = _Walk(limits)
     _visit_message(message, "", walk)
-    return walk.first_excess
+    return walk.first_violation
 
 
 def _visit_message(message: Message, path: str, walk: _Walk) -> None:
@@ -79,7 +79,7 @@ def _visit_message(message: Message, path: str, walk: _Walk) -> None:
     bytes_max = walk.limits.message_bytes.get(descriptor.name)
     if bytes_max is not None and (size := message.ByteSize()) > bytes_max:
         whole = path.rstrip(".") or descriptor.name
-        walk.report_excess(whole, f"{size} bytes are too many (at most {bytes_max})")
+        walk.report_violation(whole, f"{size} bytes are too many (at most {bytes_max})")
         _shrink_message(message, bytes_max)
 
 
@@ -114,9 +114,9 @@ def _visit_of(field: FieldDescriptor, limits: FieldLimits) -> _Visit | None:
         return None
 
     def visit(message: Any, value: Any, path: str, walk: _Walk) -> None:
-        fitting, excess = fit(value)
-        if excess:
-            walk.report_excess(path + name, excess)
+        fitting, violation = fit(value)
+        if violation:
+            walk.report_violation(path + name, violation)
             setattr(message, name, fitting)
 
     return visit
@@ -136,9 +136,9 @@ def _list_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
                 _visit_message(item, path, walk)
         elif fit is not None:
             for number, item in enumerate(items):
-                fitting, excess = fit(item)
-                if excess:
-                    walk.report_excess(path, excess)
+                fitting, violation = fit(item)
+                if violation:
+                    walk.report_violation(path, violation)
                     items[number] = fitting
 
     return visit
@@ -158,15 +158,15 @@ def _map_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
             items.clear()
             items.update(first)
         for key, value in list(items.items()):
-            _, excess = fit_key(key)
-            if excess:
+            _, violation = fit_key(key)
+            if violation:
                 del items[key]
             else:
-                fitting, excess = fit_value(value)
-                if excess:
+                fitting, violation = fit_value(value)
+                if violation:
                     items[key] = fitting
-            if excess:
-                walk.report_excess(path, excess)
+            if violation:
+                walk.report_violation(path, violation)
 
     return visit
 

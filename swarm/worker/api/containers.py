@@ -11,7 +11,7 @@ from swarm.api.v1.container_pb2_grpc import (
 from swarm.worker.api.guard import Context
 from swarm.worker.images.commit import commit_container
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import Runtime
+from swarm.worker.runtime.driver import Runtime
 
 
 class ContainerNode(ContainerNodeServicer):

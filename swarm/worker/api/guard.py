@@ -17,7 +17,7 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Peer, authorize, peer_from_auth_context
 from swarm.security.tickets import TicketCheck
 from swarm.worker.images.fetcher import TICKET, UnknownImage
-from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import PathNotFound, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed
 
 Context = grpc.aio.ServicerContext[Any, Any]

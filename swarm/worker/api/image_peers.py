@@ -12,7 +12,7 @@ from swarm.worker.api.guard import Context, Guard
 from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.pulled import PulledImages
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import Runtime, RuntimeRefused
+from swarm.worker.runtime.driver import Runtime, RuntimeRefused
 
 # At most this many pieces are read from disk at once. Further requests wait.
 _READS_MAX = 8

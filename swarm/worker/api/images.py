@@ -18,7 +18,7 @@ from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
 from swarm.worker.images.resolver import Resolver
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 
 
 class ImageNode(image_pb2_grpc.ImageNodeServicer):
@@ -103,10 +103,10 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
     ) -> AsyncIterator[api.ImageProgress]:
         first = await anext(aiter(request_iterator), api.BuildImageRequest())
-        settings, turn = first.settings, asyncio.Lock()
+        settings, lock = first.settings, asyncio.Lock()
 
         async def send(progress: api.ImageProgress) -> None:
-            async with turn:
+            async with lock:
                 # gRPC can't write again after a cancelled write.
                 await uninterrupted(context.write(progress))
 

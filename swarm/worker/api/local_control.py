@@ -31,7 +31,7 @@ from swarm.worker.api.usage import TaskNode
 from swarm.worker.attach import Call, execute
 from swarm.worker.core.task import Phase, TaskStateMachine
 from swarm.worker.logs import send_logs
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 
 _STATS_INTERVAL_S = 1.0  # Docker measures this often.
 _REFERENCE_WIDTH_MAX = 256  # gRPC drops an error whose encoded text exceeds 8 KiB.

@@ -13,7 +13,7 @@ from swarm.model.networks.networks import join_host_port
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import limit_strangers, node_server_credentials
 from swarm.worker.api.guard import Context, Guard
-from swarm.worker.runtime.port import RuntimeFailed
+from swarm.worker.runtime.driver import RuntimeFailed
 
 log = logging.getLogger(__name__)
 

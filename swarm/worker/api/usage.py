@@ -12,7 +12,7 @@ from swarm.api.v1.usage_pb2_grpc import (
     add_UsageNodeServicer_to_server,
 )
 from swarm.worker.api.guard import Context
-from swarm.worker.runtime.port import ContainerState, Runtime, Stats, Traffic
+from swarm.worker.runtime.driver import ContainerState, Runtime, Stats, Traffic
 from swarm.worker.usage import UsageRecorder
 
 

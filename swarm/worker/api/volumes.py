@@ -11,7 +11,7 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer, add_VolumeNodeServi
 from swarm.host.disk import FatalDiskError
 from swarm.host.uninterrupted import uninterrupted
 from swarm.worker.api.guard import Context, Guard
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import Steps

@@ -23,7 +23,7 @@ from swarm.worker.images.resolver import Resolver
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.docker.images import LOCAL_DOMAIN, DockerImages
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 
 @dataclass(frozen=True, slots=True)

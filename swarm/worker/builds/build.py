@@ -23,7 +23,7 @@ from swarm.worker.builds.progress import ArgumentHider, Progress
 from swarm.worker.builds.session import Inputs
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.docker.images import DockerImages
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 # An additional context becomes an image, because Docker's API can't name a second folder.
 _COPY_ALL = "FROM scratch\nCOPY . /\n"

@@ -13,7 +13,7 @@ import aiohttp
 from swarm.worker.builds.session import Inputs, open_session
 from swarm.worker.images.registry import explain_tls_failure
 from swarm.worker.runtime.docker.images import DockerImages
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 # Matches the parts of BuildKit's errors that only name its internals or repeat the command.
 _ERROR_NOISE = re.compile(

@@ -19,7 +19,7 @@ from swarm.images.archives import UnusableArchive, open_archive, read_file, unpa
 from swarm.images.context import CAPABILITIES, GO_SPECIAL_BITS, GO_TYPES, ContextReader, Folder
 from swarm.images.room import check_room
 from swarm.model.limits import BUILD_CONTEXT_ENTRIES_MAX, DOCKERFILE_BYTES_MAX
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 _FILES_PER_QUERY = 2_000  # Their chunks must fit into one list of a request.
 _PERMISSIONS = 0o777 | sum(GO_SPECIAL_BITS.values())
@@ -31,7 +31,7 @@ class Folders:
 
     def __init__(self, ask: Callable[[api.ContextQuery], AsyncIterator[api.ContextAnswer]]) -> None:
         self._ask = ask
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._is_mid_answer = False
 
     async def transfer(
@@ -52,7 +52,7 @@ class Folders:
 
         collecting = asyncio.create_task(collect_requests())
         try:
-            async with self._turn:
+            async with self._lock:
                 await self._relay_answers(api.ContextQuery(listing=listing), send)
                 await send(Packet())
                 while positions := await _take_positions(wanted):

@@ -18,7 +18,7 @@ from swarm.worker.builds.sandbox import list_missing_programs, list_sandboxes, r
 from swarm.worker.images.engine import image_engine
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import Runtime, RuntimeFailed
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed
 
 # Most nodes never build, so they don't import Docker's client and an HTTP server.
 if TYPE_CHECKING:

@@ -32,7 +32,7 @@ from swarm.model.images.reference import is_loopback
 from swarm.worker.builds.sandbox import Sandbox, open_sandbox
 from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.runtime.docker.images import DockerImages
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 NO_NETWORK_WARNING = "WARNING: This node can't have networks, so RUN and ADD have no network.\n"
 PROXY_WARNING = (

@@ -24,7 +24,7 @@ from swarm.model.images.login import Login
 from swarm.model.images.reference import server_of
 from swarm.worker.builds.folders import Folders
 from swarm.worker.images.registry import decode_logins
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 _SECRETS = "moby.buildkit.secrets.v1.Secrets"
 _AUTH = "moby.filesync.v1.Auth"

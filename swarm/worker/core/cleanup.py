@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from swarm.model.images.reference import image_key
 from swarm.worker.core.task import TaskStateMachine
-from swarm.worker.runtime.port import LocalImage, TaskSpace
+from swarm.worker.runtime.driver import LocalImage, TaskSpace
 
 # A smaller task frees almost nothing, and its log may be the only record of why it failed.
 TASK_BYTES_MIN = 1 << 20

@@ -11,7 +11,7 @@ from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.stacks import SERVICE_LABEL, stack_of
 from swarm.worker.core.cleanup import keys_of, originals_of, task_image_key
 from swarm.worker.core.task import TaskStateMachine
-from swarm.worker.runtime.port import LocalImage, TaskSpace
+from swarm.worker.runtime.driver import LocalImage, TaskSpace
 
 # Maps each image's ID to the sizes of its parts, such as layers. Images can share a part.
 PartsByImage = Mapping[str, Mapping[str, int]]

@@ -15,7 +15,7 @@ from swarm.worker.core.network.facts import Step
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.routes import RouteChanges
-from swarm.worker.runtime.port import Endpoint, Port, TaskNetwork, TaskRun
+from swarm.worker.runtime.driver import Endpoint, Port, TaskNetwork, TaskRun
 
 
 @dataclass(frozen=True, slots=True)

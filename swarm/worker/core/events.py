@@ -13,7 +13,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.worker.core.network.facts import Fact
 from swarm.worker.core.network.reservations import Published
-from swarm.worker.runtime.port import Exit, Found, Health, Started
+from swarm.worker.runtime.driver import Exit, Found, Health, Started
 
 
 class Row(NamedTuple):
@@ -403,7 +403,7 @@ class StepWaits:
     """A backup waits for a stage. If that is RESUME, its pause has a new, unique id."""
 
     step_id: str
-    awaited: api.BackupGate
+    awaited: api.BackupBarrier
 
 
 TaskEvent = (

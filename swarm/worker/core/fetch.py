@@ -156,7 +156,7 @@ class FetchTimes:
     peer_again_s: float = 1.0  # A lost peer is contacted again after this delay.
     # After being idle for this long, also request image pieces assigned to other downloaders.
     idle_s: float = 0.5
-    patience_s: float = 60.0  # The download fails if no piece arrives within this time.
+    timeout_s: float = 60.0  # The download fails if no piece arrives within this time.
     # The download fails if all listed peers report no pieces for this long. Managers need about a
     # second to learn which nodes have a new image.
     nobody_s: float = 10.0
@@ -215,7 +215,7 @@ class Fetch:
             return []
         match event:
             case Begin(here):
-                self._give_up_at = now + self._times.patience_s
+                self._give_up_at = now + self._times.timeout_s
                 for blob, numbers in here.items():
                     for number in numbers:
                         self._mark_present(Piece(blob, number))
@@ -234,7 +234,7 @@ class Fetch:
             case Arrived(peer, piece):
                 self._on_answer(peer, piece)
                 self._mark_present(piece)
-                self._give_up_at = now + self._times.patience_s
+                self._give_up_at = now + self._times.timeout_s
             case Wrong(peer, piece):
                 self._on_answer(peer, piece)
                 self._last_error = f"node {peer} sent wrong data"

@@ -32,7 +32,7 @@ from swarm.model.services.tasks import container_name_of
 from swarm.model.units import parse_bytes
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     NODE_LABEL,
     Port,
     RuntimeRefused,

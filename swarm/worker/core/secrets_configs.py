@@ -19,7 +19,7 @@ from swarm.model.containers.file_target import target_path
 from swarm.model.gotemplate import Limits, Template, TemplateError
 from swarm.model.services import defaults
 from swarm.model.services.placeholders import Values
-from swarm.worker.runtime.port import RuntimeRefused, TaskFile
+from swarm.worker.runtime.driver import RuntimeRefused, TaskFile
 
 GOLANG = "golang"
 # Rendering a template blocks the agent's event loop, so limit the work to about 20 ms. The output

@@ -44,7 +44,7 @@ from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
 from swarm.worker.core.volumes import Volumes
 from swarm.worker.core.writers import WriterQueue
-from swarm.worker.runtime.port import Found
+from swarm.worker.runtime.driver import Found
 
 TASK = "task"
 REVISION = "revision"
@@ -580,7 +580,7 @@ class AgentCore:
     def _admit_tasks(self, now: float, now_ns: int) -> None:
         if self._shutdown:
             return
-        for task_id in self._writers.pop_free(self._tasks.values(), self._steps.held_volumes):
+        for task_id in self._writers.pop_free(self._tasks.values(), self._steps.locked_volumes):
             self._limits["start"].enter(task_id)
         for limit in self._limits.values():
             while (task_id := limit.admit_next()) is not None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from swarm import api
-from swarm.worker.runtime.port import Exit, Started
+from swarm.worker.runtime.driver import Exit, Started
 
 # These limits keep a status small, because it is stored for every task.
 _WORDS_MAX, _WORD_LENGTH_MAX = 32, 256

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 
 from swarm import api
 from swarm.model.services.tasks import data_of
-from swarm.model.transfers import gate_report_id
+from swarm.model.transfers import barrier_report_id
 from swarm.worker.core import effects
 from swarm.worker.core.task import TaskStateMachine
 
@@ -25,19 +25,19 @@ class Steps:
         self._result_by_id: dict[str, api.StepResult] = {}
         self._kept_transfer_ids: list[str] | None = None
         # Maps the id of a running step to the stage that it has last waited for.
-        self._awaited_by_id: dict[str, api.BackupGate] = {}
+        self._awaited_by_id: dict[str, api.BackupBarrier] = {}
         self._waiting_ids: set[str] = set()
 
     @property
     def results(self) -> list[api.StepResult]:
         reports = (
-            api.StepResult(step_id=gate_report_id(key), awaited=awaited)
+            api.StepResult(step_id=barrier_report_id(key), awaited=awaited)
             for key, awaited in self._awaited_by_id.items()
         )
         return [*self._result_by_id.values(), *reports]
 
     @property
-    def held_volumes(self) -> set[str]:
+    def locked_volumes(self) -> set[str]:
         """The volumes on which no task may start now."""
         running = filter(_needs_quiet, self._running.values())
         return {name for step in running for name in step.volumes}
@@ -53,7 +53,7 @@ class Steps:
         self._cancelled_ids.update(withdrawn)
         return [effects.CancelStep(key) for key in withdrawn]
 
-    def record_wait(self, step_id: str, awaited: api.BackupGate) -> None:
+    def record_wait(self, step_id: str, awaited: api.BackupBarrier) -> None:
         self._awaited_by_id[step_id] = awaited
         self._waiting_ids.add(step_id)
         self.changed = True
@@ -71,7 +71,7 @@ class Steps:
     def start_steps(
         self, machines: Collection[TaskStateMachine], *, is_saved: bool
     ) -> list[effects.Effect]:
-        """Start the steps that may run now, and continue those whose gate has opened.
+        """Start the steps that may run now, and continue those whose barrier has opened.
 
         `is_saved` is True if the version of the assignments is on disk. An install or revert starts
         only then. Otherwise a lagging manager could send the next agent an earlier step again.
@@ -81,7 +81,7 @@ class Steps:
         out = self._keep_files(self._assigned.transfer_ids)
         for step in self._assigned.steps:
             if step.id in self._waiting_ids:
-                out += self._pass_gate(step)
+                out += self._pass_barrier(step)
             if step.id in self._running or step.id in self._result_by_id:
                 continue
             if self._is_free(step, machines) and (is_saved or not _replaces_data(step)):
@@ -89,12 +89,12 @@ class Steps:
                 out.append(effects.RunStep(step))
         return out
 
-    def _pass_gate(self, step: api.VolumeStep) -> list[effects.Effect]:
-        awaited, gate = self._awaited_by_id[step.id], step.back_up.gate
-        if gate.stage < awaited.stage:
+    def _pass_barrier(self, step: api.VolumeStep) -> list[effects.Effect]:
+        awaited, barrier = self._awaited_by_id[step.id], step.back_up.barrier
+        if barrier.stage < awaited.stage:
             return []
         self._waiting_ids.remove(step.id)
-        is_together = bool(awaited.pause_id) and awaited.pause_id == gate.pause_id
+        is_together = bool(awaited.pause_id) and awaited.pause_id == barrier.pause_id
         return [effects.ContinueStep(step.id, awaited.stage, is_together)]
 
     def _keep_files(self, assigned_ids: Iterable[str]) -> list[effects.Effect]:

@@ -9,7 +9,7 @@ step as an effect or as a request to the agent (`AgentRequest`). It guarantees f
 - The observed state never moves backwards.
 - A container is neither created nor started with host access that the node doesn't allow.
 
-A task is drained before it is stopped (rotation.py). Requests in flight get up to half of the grace
+A task is drained before it is stopped (draining.py). Requests in flight get up to half of the grace
 period, and the container gets the rest after the stop signal. A stop therefore takes at most the
 grace period plus `announce_s`. A user's `docker stop` or `kill` is obeyed without a drain.
 In a large cluster, a start or stop first waits until the other nodes have learnt of it.
@@ -31,10 +31,10 @@ from swarm.model.services import defaults
 from swarm.model.services.containers import is_container, is_one_off
 from swarm.model.services.tasks import is_desired_running
 from swarm.worker.core import effects, events, task_messages
+from swarm.worker.core.draining import BackendState
 from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.outside_writers import exclusive_data, why_waiting
 from swarm.worker.core.retries import Retries
-from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
     NodeFacts,
     protocol_number,
@@ -44,7 +44,7 @@ from swarm.worker.core.run import (
 )
 from swarm.worker.core.secrets_configs import Dependencies
 from swarm.worker.core.status import Failure, failure_of, image_command, next_status
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     ContainerState,
     Exit,
     Found,
@@ -136,7 +136,7 @@ class TaskStateMachine:
         self.node = node
         self._times = times
         self._out: list[effects.Effect | task_messages.AgentRequest] = []
-        self._rotation = Rotation(task.id, times.announce_s)
+        self._backend = BackendState(task.id, times.announce_s)
         # The task's network interfaces, or None until the node's router can carry their traffic.
         self._networks: tuple[TaskNetwork, ...] | None = None if node.has_router else ()
         self._started: Started | None = None
@@ -222,7 +222,7 @@ class TaskStateMachine:
         return self.task.SerializeToString()
 
     def next_wakeup(self) -> float | None:
-        times = (self._retries.next_wakeup(), self._rotation.next_wakeup(), self.routed_at)
+        times = (self._retries.next_wakeup(), self._backend.next_wakeup(), self.routed_at)
         return min((at for at in times if at is not None), default=None)
 
     def handle(
@@ -287,13 +287,13 @@ class TaskStateMachine:
             case events.PortsOpened(endpoints=endpoints):
                 self._ports_opened(endpoints)
             case events.PortsFailed(error=error):
-                self._rotation.open_failed()
+                self._backend.open_failed()
                 if not self._is_ending:
                     self._fault = Failure(error)
             case events.PortsDrained():
-                self._rotation.on_drained()
+                self._backend.on_drained()
             case events.TaskQuiet():
-                self._rotation.on_quiet()
+                self._backend.on_quiet()
 
     def _on_assigned(self, task: api.Task) -> None:
         """Update the task if the manager has told it to start or stop, or marked it as ended."""
@@ -372,19 +372,19 @@ class TaskStateMachine:
             self.phase = Phase.REMOVING
             self._out.append(effects.Remove(self.id))
 
-    def _start_or_wait(self, obstacle: str, now: float, now_ns: int) -> None:
+    def _start_or_wait(self, unmet: str, now: float, now_ns: int) -> None:
         if self.phase is not Phase.START_CHECKING:
             return
-        if not obstacle:
+        if not unmet:
             self.phase = Phase.START_SAVING
             self._set_state(api.TASK_STATE_STARTING, "starting", now_ns)
             self._out.append(task_messages.SaveTask(wait=True))
             return
         self._finish_step(Phase.CREATED)
         self._retries.pause_briefly("start", now)
-        if obstacle != self.status.err:
+        if unmet != self.status.err:
             at_ns = self.status.timestamp_ns + 1
-            self._put_status(copy_with(self.status, err=obstacle, timestamp_ns=at_ns))
+            self._put_status(copy_with(self.status, err=unmet, timestamp_ns=at_ns))
 
     def _on_saved(self, now_ns: int) -> None:
         if self.phase not in (Phase.PREPARE_SAVING, Phase.START_SAVING):
@@ -500,7 +500,7 @@ class TaskStateMachine:
             self._put_status(self._next_status(self.status.state, self.status.timestamp_ns + 1))
 
     def _ports_opened(self, endpoints: Sequence[api.PortEndpoint]) -> None:
-        if not self._rotation.on_opened(endpoints):
+        if not self._backend.on_opened(endpoints):
             return
         known = list(self.status.endpoints)
         if self.status.state == api.TASK_STATE_RUNNING and known != list(endpoints):
@@ -560,10 +560,10 @@ class TaskStateMachine:
         if self.phase is Phase.UP:
             self._look_after(now, now_ns)
         if self.phase in _OVER:
-            self._out += self._rotation.cut_connections(self._times.drain_max_s)
+            self._out += self._backend.cut_connections(self._times.drain_max_s)
         if self.phase is Phase.ENDED:
             self._clean_up()
-        if self.phase is Phase.GONE and self._rotation.is_closed:
+        if self.phase is Phase.GONE and self._backend.is_closed:
             self._out.append(task_messages.ForgetTask())
 
     def _queue_next_step(self, now_ns: int) -> None:
@@ -603,12 +603,12 @@ class TaskStateMachine:
             return
         if self._networks is None:
             return  # The agent has restarted and hasn't checked the task's routes yet.
-        self._out += self._rotation.enter(self._task_ports())
+        self._out += self._backend.enter(self._task_ports())
         if not self._watches_health and not self._retries.is_paused("health"):
             self._watches_health = True
             self._out.append(effects.WatchHealth(self.id))
         is_fit = self._health is not None if self._health_is_advisory else self._health in _HEALTHY
-        if is_fit and not self._rotation.is_opening:
+        if is_fit and not self._backend.is_opening:
             self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)
 
     def _task_ports(self) -> list[effects.TaskPort]:
@@ -646,9 +646,9 @@ class TaskStateMachine:
                 return
             self._stop_began = now
         if self._has_routed_clients:
-            self._rotation.enter_router()
-        self._out += self._rotation.leave(now, self._drain_s())
-        if self._rotation.has_left and not self._stop_sent and not self._retries.is_paused("stop"):
+            self._backend.enter_router()
+        self._out += self._backend.leave(now, self._drain_s())
+        if self._backend.has_left and not self._stop_sent and not self._retries.is_paused("stop"):
             self._stop_sent = True
             self._out.append(effects.Stop(self.id, self._grace_left_s(now)))
 
@@ -711,7 +711,7 @@ class TaskStateMachine:
         self._put_status(status)
 
     def _next_status(self, state: api.TaskState.ValueType, at_ns: int) -> api.TaskStatus:
-        endpoints = self._rotation.endpoints if state == api.TASK_STATE_RUNNING else ()
+        endpoints = self._backend.endpoints if state == api.TASK_STATE_RUNNING else ()
         status = next_status(self.status, state, at_ns, self._started, endpoints)
         if self._health_word:
             status.container.health = self._health_word

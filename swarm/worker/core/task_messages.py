@@ -7,7 +7,7 @@ from typing import Literal
 
 from swarm import api
 from swarm.worker.core.events import TaskEvent
-from swarm.worker.runtime.port import Found, TaskNetwork
+from swarm.worker.runtime.driver import Found, TaskNetwork
 
 LimitName = Literal["prepare", "start", "remove"]
 

@@ -16,7 +16,7 @@ from swarm.model.limits import IMAGE_BYTES_MAX
 from swarm.model.units import bytes_size
 from swarm.worker.images.archive import Loaded, load_archive, write_manifest
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import Contents, RuntimeRefused, Snapshot
+from swarm.worker.runtime.driver import Contents, RuntimeRefused, Snapshot
 
 _DOCKER_LAYER_TYPE = "application/vnd.docker.image.rootfs.diff.tar.gzip"
 # These fields of an image's configuration are dropped, because they describe the old image or the

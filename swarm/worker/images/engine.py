@@ -8,7 +8,7 @@ from typing import Protocol, cast
 
 from swarm.images.layout import StoredImage
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import Images, LocalImage, Runtime
+from swarm.worker.runtime.driver import Images, LocalImage, Runtime
 
 
 class ImageEngine(Images, Protocol):

@@ -22,7 +22,7 @@ from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.core import fetch as core
 from swarm.worker.core.fetch import Fetch, Piece, WantedBlob
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 if TYPE_CHECKING:
     from swarm.api.v1.image_pb2_grpc import ImagePeerAsyncStub

@@ -27,7 +27,7 @@ from swarm.worker.images.engine import ImageEngine, image_engine
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.pulled import PulledImages, Puller
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     Images,
     LocalImage,
     Runtime,
@@ -88,7 +88,7 @@ class NodeImages:
         )
         self.builder = NodeBuilder(runtime, self.store, self.fetcher, self.insecure, connect_build)
         self._keeping: dict[str, asyncio.Task[None]] = {}
-        self._keeping_turns = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
+        self._fetch_limit = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
         self._removing = asyncio.Lock()
         self._removing_keys: Collection[str] = ()
         # Maps the digests of images that were deleted together to the bytes that this has freed.
@@ -129,7 +129,7 @@ class NodeImages:
     async def _fetch_replica(self, digest: str) -> None:
         pause_s = _RETRY_S
         while True:
-            async with self._keeping_turns:
+            async with self._fetch_limit:
                 try:
                     return await self.fetcher.ensure_image(digest)
                 except UnknownImage:

@@ -38,7 +38,7 @@ from swarm.worker.images.registry import (
 )
 from swarm.worker.images.resolver import Resolver
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
 
 log = logging.getLogger(__name__)
 
@@ -177,10 +177,10 @@ class Puller:
             found = await self._find(api.FindImageRequest(pulled_reference=reference))
         except (UnknownImage, ConnectionError):
             return ""
-        turn = asyncio.Lock()
+        lock = asyncio.Lock()
         peers = {peer.node_id: peer for peer in found.peers}.values()
         copies = [
-            asyncio.create_task(self._copy_from_peer(reference, peer, found.ticket, turn))
+            asyncio.create_task(self._copy_from_peer(reference, peer, found.ticket, lock))
             for peer in peers
         ]
         try:
@@ -192,9 +192,9 @@ class Puller:
             await cancel_and_wait(*copies)
 
     async def _copy_from_peer(
-        self, reference: str, peer: api.ImagePeerAddress, ticket: bytes, turn: asyncio.Lock
+        self, reference: str, peer: api.ImagePeerAddress, ticket: bytes, lock: asyncio.Lock
     ) -> str:
-        """Ask a peer for an image, and download it while holding `turn`. Return "" on failure."""
+        """Ask a peer for an image, and download it while holding `lock`. Return "" on failure."""
         request, shown = api.PulledImageRequest(), ((TICKET, ticket),)
         try:
             async with self._open_channel(peer.address, peer.node_id) as channel:
@@ -204,7 +204,7 @@ class Puller:
                 configs = proven_configs(parse(reference).digest, offer.manifests, machine)
                 if not (configs or peer.is_manager):
                     return ""
-                async with turn, self._store.scratch_dir() as folder:
+                async with lock, self._store.scratch_dir() as folder:
                     if digest := self._store.pulled_digest(reference):
                         return digest
                     archive = folder / "archive.tar"

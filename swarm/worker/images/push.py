@@ -13,7 +13,7 @@ from swarm.model.images.reference import Reference, parse
 from swarm.model.units import truncate_id
 from swarm.worker.images.registry import decode_login
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import RuntimeFailed
+from swarm.worker.runtime.driver import RuntimeFailed
 
 
 async def push(

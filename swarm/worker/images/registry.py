@@ -22,7 +22,7 @@ from swarm.model.images.reference import parse
 from swarm.model.nodes.runtimes import needs_containers_message
 from swarm.worker.images.archive import pack_folder
 from swarm.worker.images.engine import ImageEngine, image_engine
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 
 LOGIN_WORDS = (
     "unauthorized",

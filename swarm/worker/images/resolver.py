@@ -44,7 +44,7 @@ class Resolver:
     def __init__(self, insecure: InsecureRegistries | None = None) -> None:
         self._insecure = insecure
         self._silent_registries: set[str] = set()
-        self._turns = asyncio.Semaphore(_LOOKUPS_MAX)
+        self._lookup_limit = asyncio.Semaphore(_LOOKUPS_MAX)
 
     async def resolve(self, query: api.ImageQuery) -> api.ResolvedImage:
         """Return the image's digest and platforms, or the reason why they are unknown."""
@@ -81,7 +81,7 @@ class Resolver:
             silent.discard(image.domain)
 
         try:
-            async with self._turns:
+            async with self._lookup_limit:
                 try:
                     await _in_daemon_thread(connect, connect_s)
                 except TimeoutError:

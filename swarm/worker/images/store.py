@@ -21,7 +21,7 @@ from swarm.images.room import check_more, check_room
 from swarm.model.images.reference import parse
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.worker.images.archive import Loaded, load_archive, save_archives, write_uncompressed
-from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import LocalImage, RuntimeFailed, RuntimeRefused
 
 
 class ImageStore:

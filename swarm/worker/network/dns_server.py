@@ -96,7 +96,7 @@ class DnsServer:
         self, table: NameTable, query: Message, client: tuple[str, int]
     ) -> None:
         answer = await self._ask_upstreams(table, query, client[0])
-        await self._wait_for_turn(client[0])
+        await self._obey_rate_limit(client[0])
         with self._charge_to(client[0]):
             self._send_datagram(
                 dns_messages.shorten_answer(query, answer, udp_bytes_max(query)), client
@@ -130,7 +130,7 @@ class DnsServer:
             async with asyncio.timeout(limits.DNS_CONNECTION_S_MAX):
                 while True:
                     wire = await receive_message(client, limits.DNS_QUERY_BYTES_MAX)
-                    await self._wait_for_turn(sender)
+                    await self._obey_rate_limit(sender)
                     table = self._read_table()
                     with self._charge_to(sender):
                         if (query := dns_messages.parse_query(wire)) is None:
@@ -153,7 +153,7 @@ class DnsServer:
         """Return how long the sender has to wait because it has used too much of our time."""
         return self._allowance_of(sender).wait_s(time.monotonic(), 0)
 
-    async def _wait_for_turn(self, sender: str) -> None:
+    async def _obey_rate_limit(self, sender: str) -> None:
         await asyncio.sleep(0)
         while delay_s := self._find_delay_s(sender):  # noqa: ASYNC110 - only time ends the wait
             # All of the sender's open queries wait here, and shouldn't all wake up for each turn.

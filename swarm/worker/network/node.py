@@ -21,7 +21,7 @@ from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.router import CHECK_PERIOD_S, Router, RouterForbidden
-from swarm.worker.runtime.port import Capabilities, Identity, Runtime
+from swarm.worker.runtime.driver import Capabilities, Identity, Runtime
 
 log = logging.getLogger(__name__)
 

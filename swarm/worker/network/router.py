@@ -22,7 +22,7 @@ from swarm.worker.network.dns_process import kill_server
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, namespace_exists
 from swarm.worker.network.kernel.watch import Watch
-from swarm.worker.runtime.port import Identity, TaskNetwork
+from swarm.worker.runtime.driver import Identity, TaskNetwork
 
 if TYPE_CHECKING:
     from swarm.worker.network.kernel.router import KernelRouter

@@ -19,7 +19,7 @@ from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import Relay, connect, reset
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.dialer import Dialer
-from swarm.worker.runtime.port import Endpoint
+from swarm.worker.runtime.driver import Endpoint
 
 READY = b"+"
 CONNECT_TIMEOUT_S = 3.0

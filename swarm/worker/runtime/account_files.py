@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import stat
 
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 ACCOUNT_FILES = ("/etc/passwd", "/etc/group")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from swarm.worker.runtime.driver import LogLine
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, complete_utf8_length
-from swarm.worker.runtime.port import LogLine
 
 
 class LineJoiner:

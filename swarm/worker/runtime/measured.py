@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.worker.runtime.port import Stats, Traffic
+from swarm.worker.runtime.driver import Stats, Traffic
 from swarm.worker.runtime.processes import ProcessTable
 
 CGROUPS = Path("/sys/fs/cgroup")

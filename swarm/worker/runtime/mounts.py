@@ -30,7 +30,7 @@ from swarm.model.volumes import (
     is_named_volume,
     writable_sources,
 )
-from swarm.worker.runtime.port import NODE_LABEL, RuntimeRefused, TaskRun
+from swarm.worker.runtime.driver import NODE_LABEL, RuntimeRefused, TaskRun
 
 
 def container_mounts(

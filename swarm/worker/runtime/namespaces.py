@@ -16,7 +16,7 @@ from swarm.worker.network.kernel.namespace import (
     remove_namespace,
 )
 from swarm.worker.network.kernel.programs import run_program
-from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork
+from swarm.worker.runtime.driver import Identity, RuntimeFailed, TaskLinks, TaskNetwork
 
 # A task's interfaces are put into this device group, so that one command can delete them all.
 LINK_GROUP = 77

@@ -1,7 +1,7 @@
 """The `oom_score_adj` that every runtime gives to a task."""
 
 from swarm.host.priority import choose_oom_score
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.driver import TaskRun
 
 
 def oom_score_of(run: TaskRun) -> int:

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from swarm.host.uninterrupted import uninterrupted
 
 if TYPE_CHECKING:
-    from swarm.worker.runtime.port import Runtime
+    from swarm.worker.runtime.driver import Runtime
 
 _PAUSER = Path(__file__).with_name("pauser.py")
 

@@ -12,7 +12,7 @@ from swarm.images.room import is_disk_full_error
 from swarm.model.images.reference import DEMO_NAME
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.nodes.runtimes import AUTOMATIC_DRIVERS, DRIVERS, RUNTIMES
-from swarm.worker.runtime.port import Runtime, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.driver import Runtime, RuntimeConfig, RuntimeFailed
 
 _CHOSEN_FILE = "chosen"
 _OCI_VOLUMES = "oci/volumes"

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.model.containers.file_target import FILE_PERMISSIONS
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskFile
 from swarm.worker.runtime.mounts import file_system_type
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused, TaskFile
 
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 

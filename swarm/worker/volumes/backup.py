@@ -18,9 +18,9 @@ from swarm.images.room import is_disk_full_error, room_bytes
 from swarm.model.limits import HANG_TIMEOUT_S, SNAPSHOT_COMMAND_S_MAX
 from swarm.model.units import NS_PER_SECOND, human_size
 from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.driver import ExecOptions, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.mounts import file_system_type
-from swarm.worker.runtime.port import ExecOptions, Runtime, RuntimeFailed, RuntimeRefused
-from swarm.worker.volumes.gate import Gate
+from swarm.worker.volumes.barrier import Barrier
 from swarm.worker.volumes.live import LiveUploads, upload_live
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import measure_volume
@@ -46,7 +46,7 @@ async def back_up(
     runtime: Runtime,
     hostname: str,
     progress: ReportProgress,
-    gate: Gate,
+    barrier: Barrier,
     live_uploads: LiveUploads,
 ) -> api.StepResult:
     """Take a snapshot below `work`, upload it, and expire old backups. Raise StepFailed."""
@@ -58,14 +58,18 @@ async def back_up(
         if step.max_pause_ns:
             async with _watch_room(folder_by_volume, work, progress):
                 snapshot = await take_snapshot(
-                    folder_by_volume, into, runtime.pauses, step.max_pause_ns / NS_PER_SECOND, gate
+                    folder_by_volume,
+                    into,
+                    runtime.pauses,
+                    step.max_pause_ns / NS_PER_SECOND,
+                    barrier,
                 )
             await commands.aclose()
-            await gate.request_stage(api.BACKUP_STAGE_UPLOAD)
+            await barrier.request_stage(api.BACKUP_STAGE_UPLOAD)
         else:
-            await gate.request_stage(api.BACKUP_STAGE_PAUSE)
-            is_together = await gate.request_stage(api.BACKUP_STAGE_RESUME)
-            await gate.request_stage(api.BACKUP_STAGE_UPLOAD)
+            await barrier.request_stage(api.BACKUP_STAGE_PAUSE)
+            is_together = await barrier.request_stage(api.BACKUP_STAGE_RESUME)
+            await barrier.request_stage(api.BACKUP_STAGE_UPLOAD)
             snapshot = Snapshot(folder_by_volume, time.time_ns(), is_together=is_together)
         backup = api.VolumeBackup(
             taken_at_ns=snapshot.taken_at_ns, series=step.series, hostname=hostname

@@ -39,10 +39,10 @@ from swarm.model.transfers import kept_id_of, name_volumes
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import binds_folder, describe_volume, is_folder, short_volume_name
 from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.driver import Identity, Runtime, RuntimeFailed
 from swarm.worker.runtime.mounts import find_host_mount, is_on_local_disk
 from swarm.worker.runtime.oci.rootfs import is_empty, sync_file_system
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
-from swarm.worker.runtime.port import Identity, Runtime, RuntimeFailed
 from swarm.worker.volumes import places
 from swarm.worker.volumes.journal import Journal, Refill, Rename, copy_folder
 from swarm.worker.volumes.outcome import StepFailed

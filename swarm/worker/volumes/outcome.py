@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 
 from swarm.host.disk import FatalDiskError, NoSpaceError
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 log = logging.getLogger(__name__)
 

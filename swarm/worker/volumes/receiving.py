@@ -43,7 +43,7 @@ class _Permit:
     step: api.VolumeStep
     programs: set[asyncio.Task[api.PipeEnd]] = field(default_factory=set[Any])
     # Only one rsync at a time may write to the staging folders.
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def allows(self, node_id: str, request: api.PipeRequest) -> bool:
         receive, served = self.step.receive, self.step.serve_repository
@@ -112,7 +112,7 @@ class Receiver:
             await stream.write(api.PipeResponse())
             if first.HasField("repository"):
                 return await self._serve_repository(first.repository, stream)
-            async with permit.turn:
+            async with permit.lock:
                 return await self._receive_volumes(permit.step, first.rsync, stream)
         except Exception as error:
             return api.PipeEnd(error=describe_failure(error))

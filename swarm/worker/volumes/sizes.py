@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.host.trees import file_sizes
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import Volumes
 
 # A volume whose files can't be listed in this time has an unknown size. That takes millions.

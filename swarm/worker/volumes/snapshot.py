@@ -16,9 +16,9 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.model.volumes import describe_volume
 from swarm.worker.runtime.pauses import PauseFailed, Pauses
+from swarm.worker.volumes.barrier import Barrier
 from swarm.worker.volumes.changes import COPY, VOLUME
 from swarm.worker.volumes.folders import entry_name
-from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes
 from swarm.worker.volumes.sandbox import Sandbox, disk_full
@@ -68,13 +68,13 @@ async def take_snapshot(
     into: Path,
     pauses: Pauses,
     max_pause_s: float,
-    gate: Gate | None = None,
+    barrier: Barrier | None = None,
 ) -> Snapshot:
     """Copy the volumes into the new folder `into`, which the caller must delete in any case.
 
     The copies hold what killing all tasks at one instant would leave. Otherwise raise StepFailed.
     """
-    gate = gate or Gate()
+    barrier = barrier or Barrier()
     await asyncio.to_thread(into.mkdir, mode=0o700)
     copies = [
         FolderCopy(
@@ -88,13 +88,13 @@ async def take_snapshot(
         await copy.make_pass(is_last=False)
     refreshing = asyncio.create_task(_refresh_copies(copies))
     try:
-        await gate.request_stage(api.BACKUP_STAGE_PAUSE)
+        await barrier.request_stage(api.BACKUP_STAGE_PAUSE)
     finally:
         await cancel_and_wait(refreshing)
     try:
         async with pauses.pause_writers(folder_by_volume, max_pause_s) as pause:
             taken_at_ns = time.time_ns()
-            resuming = gate.request_stage(api.BACKUP_STAGE_RESUME)
+            resuming = barrier.request_stage(api.BACKUP_STAGE_RESUME)
             # The pass continues after the pause has expired, to find out how long it takes.
             failure = await _make_last_passes(copies)
             is_late = not pause.remaining_s
@@ -102,7 +102,7 @@ async def take_snapshot(
                 await asyncio.wait([resuming], timeout=min(pause.remaining_s, max_pause_s))
             is_together = resuming.done() and resuming.result() and pause.remaining_s > 0
             if not resuming.done():
-                gate.request_stage(api.BACKUP_STAGE_UPLOAD)  # This withdraws the pause's id.
+                barrier.request_stage(api.BACKUP_STAGE_UPLOAD)  # This withdraws the pause's id.
     except PauseFailed as error:
         raise StepFailed(str(error)) from None
     if is_late:

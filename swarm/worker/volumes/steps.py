@@ -22,10 +22,10 @@ from swarm.model.networks.networks import join_host_port, partition_host_port
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages
-from swarm.worker.runtime.port import Runtime
+from swarm.worker.runtime.driver import Runtime
 from swarm.worker.volumes import rsync
+from swarm.worker.volumes.barrier import Barrier
 from swarm.worker.volumes.folders import Folders
-from swarm.worker.volumes.gate import Gate
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed, describe_failure
 from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.receiving import Receiver
@@ -62,7 +62,7 @@ class Steps:
         self._background = Background()
         self._task_by_step_id: dict[str, asyncio.Task[None]] = {}
         self._progress_by_step_id: dict[str, api.TransferProgress] = {}
-        self._gate_by_step_id: dict[str, Gate] = {}
+        self._barrier_by_step_id: dict[str, Barrier] = {}
         self._live_uploads: LiveUploads = {}
         # This is None until the managers have said which transfers exist.
         self._transfer_ids: Collection[str] | None = None
@@ -77,8 +77,8 @@ class Steps:
                 # A task can be cancelled before its first line runs, so a callback reports its end.
                 task.add_done_callback(lambda _: self._report_end(step, result))
             case effects.ContinueStep(step_id, stage, is_together):
-                if gate := self._gate_by_step_id.get(step_id):
-                    gate.open_stage(stage, is_together=is_together)
+                if barrier := self._barrier_by_step_id.get(step_id):
+                    barrier.open_stage(stage, is_together=is_together)
             case effects.CancelStep(step_id):
                 task = self._task_by_step_id.get(step_id)
                 if task is not None and not task.cancelling():
@@ -123,7 +123,7 @@ class Steps:
     def _report_end(self, step: api.VolumeStep, result: api.StepResult) -> None:
         del self._task_by_step_id[step.id]
         self._progress_by_step_id.pop(step.id, None)
-        self._gate_by_step_id.pop(step.id, None)
+        self._barrier_by_step_id.pop(step.id, None)
         if step.WhichOneof("action") in ("install", "revert", "retire", "discard"):
             self._node.deliver(events.VolumesRemoved())
         self._node.deliver(events.StepEnded(result))
@@ -187,16 +187,16 @@ class Steps:
 
         node = self._node
 
-        def report_wait(awaited: api.BackupGate) -> None:
+        def report_wait(awaited: api.BackupBarrier) -> None:
             node.deliver(events.StepWaits(step.id, awaited))
 
-        gate = Gate(report_wait if step.back_up.HasField("gate") else None)
-        self._gate_by_step_id[step.id] = gate
+        barrier = Barrier(report_wait if step.back_up.HasField("barrier") else None)
+        self._barrier_by_step_id[step.id] = barrier
         volumes = await self.folders.find_data(step.volumes)
         work = await self.folders.make_work_folder(step.transfer_id)
         async with self._open_restic(step.back_up.repository, work) as restic:
             return await back_up(
-                step.back_up, restic, volumes, work, node.runtime, node.hostname, progress, gate,
+                step.back_up, restic, volumes, work, node.runtime, node.hostname, progress, barrier,
                 self._live_uploads,
             )  # fmt: skip
 

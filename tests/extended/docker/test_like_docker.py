@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.port import Runtime
+from swarm.worker.runtime.driver import Runtime
 from tests.support.agent.probe import PYTHON_MOUNTS, open_runtimes, probe, start
 from tests.support.docker.engine import CLASSIC_STORE, run_engine
 from tests.support.needs import DOCKER, needs

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 from tests.support.agent.routed_runtime import RoutedRuntime, node, sh
 from tests.support.conformance.links import (  # noqa: F401
     test_host_shares_the_network_and_none_has_loopback,

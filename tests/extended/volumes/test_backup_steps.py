@@ -15,7 +15,7 @@ from swarm import api
 from swarm.security.certificates import Role
 from swarm.worker.core import effects
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.port import LogQuery
+from swarm.worker.runtime.driver import LogQuery
 from tests.support.agent.runtimes import make_run
 from tests.support.linux.disks import mount_image, mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs

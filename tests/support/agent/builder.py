@@ -18,8 +18,8 @@ from swarm.worker.builds.node import ConnectBuild
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
+from swarm.worker.runtime.driver import Identity
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity
 
 
 class Builder:

@@ -9,8 +9,8 @@ from typing import Any
 from swarm import api
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.docker.runtime import DockerRuntime
+from swarm.worker.runtime.driver import ExecOptions, Identity, Runtime
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import ExecOptions, Identity, Runtime
 from tests.support.agent.runtimes import make_run
 
 CONTAINER_ID = "0123456789abcdef" * 4

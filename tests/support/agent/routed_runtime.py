@@ -11,7 +11,7 @@ from aiodocker import Docker
 from swarm.local.tasks import remove_all
 from swarm.worker.core.network import facts
 from swarm.worker.network.router import Router
-from swarm.worker.runtime import port
+from swarm.worker.runtime import driver
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.select import driver_class
 from tests.support.agent.runtimes import make_run
@@ -19,18 +19,18 @@ from tests.support.linux.leftovers import network_files_of
 
 docker_only = pytest.mark.parametrize("node", ["docker"], indirect=True)
 # Left to itself, Docker would take the default route from the first network by name.
-BACK = port.TaskNetwork("n1", "back", "10.0.1.5/24", "10.0.1.1", 1390)
-FRONT = port.TaskNetwork("n2", "front", "10.0.2.7/24", "10.0.2.1", 1450, primary=True)
+BACK = driver.TaskNetwork("n1", "back", "10.0.1.5/24", "10.0.1.1", 1390)
+FRONT = driver.TaskNetwork("n2", "front", "10.0.2.7/24", "10.0.2.1", 1450, primary=True)
 
 
-def sh(task_id: str, script: str, **fields: object) -> port.TaskRun:
+def sh(task_id: str, script: str, **fields: object) -> driver.TaskRun:
     return make_run(task_id, f"net.{task_id}", DEMO_REFERENCE, args=("sh", "-c", script), **fields)
 
 
 class RoutedRuntime:
     """A runtime driver with a router, as an agent has them."""
 
-    def __init__(self, config: port.RuntimeConfig, router: Router) -> None:
+    def __init__(self, config: driver.RuntimeConfig, router: Router) -> None:
         self.config, self.router = config, router
         self.runtime = driver_class("docker" if config.docker_host else "oci").from_config(config)
 
@@ -39,11 +39,11 @@ class RoutedRuntime:
         self.runtime = self.runtime.from_config(self.config)
         assert await self.runtime.use_router(self.router) == ""
 
-    async def run_task(self, run: port.TaskRun) -> tuple[port.Started, str]:
+    async def run_task(self, run: driver.TaskRun) -> tuple[driver.Started, str]:
         await self.runtime.prepare(run)
         started = await self.runtime.start(run.task_id)
         await self.runtime.wait(run.task_id)
-        lines = self.runtime.logs(run.task_id, port.LogQuery())
+        lines = self.runtime.logs(run.task_id, driver.LogQuery())
         return started, "".join([line.data.decode() async for line in lines])
 
     async def count_links(self) -> int:
@@ -66,9 +66,9 @@ class RoutedRuntime:
 async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[RoutedRuntime]:
     engine = {"docker": "dockerd", "podman": "podman"}.get(request.param)
     host = str(request.getfixturevalue(engine)) if engine else ""
-    identity = port.Identity(secrets.token_hex(8), "n1")
+    identity = driver.Identity(secrets.token_hex(8), "n1")
     router = await Router.open(identity, "127.0.0.1", "127.0.0.1")
-    node = RoutedRuntime(port.RuntimeConfig(tmp_path, identity, host), router)
+    node = RoutedRuntime(driver.RuntimeConfig(tmp_path, identity, host), router)
     try:
         assert await node.runtime.use_router(router) == ""
         yield node

@@ -5,7 +5,7 @@ import contextlib
 from typing import Any
 
 from swarm import api
-from swarm.worker.runtime.port import LogQuery, Runtime, TaskRun
+from swarm.worker.runtime.driver import LogQuery, Runtime, TaskRun
 
 
 def make_run(task_id: str, name: str, image: str, **fields: Any) -> TaskRun:

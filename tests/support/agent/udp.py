@@ -11,7 +11,7 @@ import pytest
 from swarm import api
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.ports import NodePorts
-from swarm.worker.runtime.port import Endpoint, Port
+from swarm.worker.runtime.driver import Endpoint, Port
 from tests.support.agent.inline_proxy import InlineProxy
 from tests.support.agent.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S

@@ -8,7 +8,7 @@ from swarm.manager.core.controlapi.stack_restores import new_stack_restore
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import judge_coverage
-from swarm.model.transfers import gate_report_id
+from swarm.model.transfers import barrier_report_id
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.placement import DRAIN, have
 
@@ -165,9 +165,9 @@ class Blog(DataCluster):
             )
 
     def _advance(self, node: str, step: api.VolumeStep, fields) -> bool:
-        gate, key = step.back_up.gate, gate_report_id(step.id)
-        if step.back_up.HasField("gate") and gate.stage < api.BACKUP_STAGE_UPLOAD:
-            awaited = api.BackupGate(stage=gate.stage + 1, pause_id=step.id)
+        barrier, key = step.back_up.barrier, barrier_report_id(step.id)
+        if step.back_up.HasField("barrier") and barrier.stage < api.BACKUP_STAGE_UPLOAD:
+            awaited = api.BackupBarrier(stage=barrier.stage + 1, pause_id=step.id)
             if is_news := self.results.get(key, api.StepResult()).awaited != awaited:
                 self.answer(node, api.StepResult(step_id=key, awaited=awaited))
             return is_news
@@ -179,7 +179,7 @@ class Blog(DataCluster):
             result.backup.hostname = node
             result.backup.volumes.extend(step.volumes)
             if row.set_id:
-                result.backup.part.is_together = gate.pause_id == step.id or not gate.stage
+                result.backup.part.is_together = barrier.pause_id == step.id or not barrier.stage
             self.listed.setdefault(row.repository, []).append(result.backup)
         self.answer(node, result)
         return True

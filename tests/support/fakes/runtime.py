@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     Attachment,
     ContainerState,
     Endpoint,

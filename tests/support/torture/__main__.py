@@ -20,9 +20,9 @@ _NEEDED = ("unshare", "nsenter", "setpriv", "ip", "nft", "mount", "umount", "mkf
 
 def main() -> None:
     arguments = _parser().parse_args()
-    obstacle = _obstacle()
-    if obstacle:
-        sys.exit(f"torture: {obstacle}")
+    unmet = _find_unmet_need()
+    if unmet:
+        sys.exit(f"torture: {unmet}")
     if isolation.is_inside():
         processes.run(_run(arguments))
     else:
@@ -58,7 +58,7 @@ async def _run(arguments: argparse.Namespace) -> None:
         sys.exit(1)
 
 
-def _obstacle() -> str:
+def _find_unmet_need() -> str:
     """Explain why the test can't run on this machine, or return an empty string."""
     missing = [name for name in _NEEDED if shutil.which(name) is None]
     if missing:

@@ -18,8 +18,8 @@ from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.docker.runtime import DockerRuntime
+from swarm.worker.runtime.driver import Identity
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity
 from swarm.worker.volumes.folders import Folders
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
@@ -56,7 +56,7 @@ class StepNode:
         self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
         self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}
         # The stages that steps have asked for.
-        self.awaited = asyncio.Queue[api.BackupGate]()
+        self.awaited = asyncio.Queue[api.BackupBarrier]()
 
     def _on_event(self, event: events.Event) -> None:
         if isinstance(event, events.StepEnded):

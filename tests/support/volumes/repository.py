@@ -14,9 +14,9 @@ from typing import Any
 from swarm import api
 from swarm.host.background import Background
 from swarm.host.sockets.unix_path import short_path
-from swarm.worker.runtime.port import Runtime
+from swarm.worker.runtime.driver import Runtime
 from swarm.worker.volumes import backup
-from swarm.worker.volumes.gate import Gate
+from swarm.worker.volumes.barrier import Barrier
 from swarm.worker.volumes.live import LiveUploads
 from swarm.worker.volumes.pipe import SOCKETS, Pipes
 from swarm.worker.volumes.restic import Restic
@@ -60,7 +60,7 @@ class Steps:
             runtime or FakeRuntime(),
             "host",
             self._record,
-            Gate(),
+            Barrier(),
             self._uploads,
         )
 

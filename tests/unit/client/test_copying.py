@@ -16,8 +16,8 @@ from swarm import api
 from swarm.client import NotFoundError, SwarmError
 from swarm.client.archives import send_archive
 from swarm.client.copying import copy_from_task, copy_to_task
+from swarm.worker.runtime.driver import PathNotFound
 from swarm.worker.runtime.monitored.contents import LocalContents
-from swarm.worker.runtime.port import PathNotFound
 
 
 class Tasks:

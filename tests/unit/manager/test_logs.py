@@ -19,7 +19,7 @@ from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
 from swarm.model.services.tasks import is_terminal
 from swarm.worker.logs import send_logs
-from swarm.worker.runtime import port
+from swarm.worker.runtime import driver
 from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ async def test_quiet_task_loses_no_lines_while_reader_lags(
 
 
 async def read_across_a_pause(
-    monkeypatch: pytest.MonkeyPatch, sent: list[api.LogLine], log: list[port.LogLine]
+    monkeypatch: pytest.MonkeyPatch, sent: list[api.LogLine], log: list[driver.LogLine]
 ) -> list[bytes]:
     """Return what a reader gets if it is paused after `sent`, and then resumes from `log`."""
     monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 1)
@@ -163,7 +163,7 @@ async def read_across_a_pause(
                 return message.log_subscription
         raise AssertionError("the session has ended")
 
-    async def read_log(_: str, query: port.LogQuery) -> AsyncIterator[port.LogLine]:
+    async def read_log(_: str, query: driver.LogQuery) -> AsyncIterator[driver.LogLine]:
         # Like Docker, apply the time only to find the first line.
         for line in dropwhile(lambda line: line.timestamp_ns < query.since_ns, log):
             yield line
@@ -182,14 +182,14 @@ async def read_across_a_pause(
         await send(api.LogBatch(subscription_id=asked.id, lines=[api.LogLine(task_id="t1")]))
         asked = await next_subscription()
         monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 1 << 20)
-        runtime = cast("port.Runtime", SimpleNamespace(logs=read_log))
+        runtime = cast("driver.Runtime", SimpleNamespace(logs=read_log))
         await send_logs(runtime, "n1", "t1", asked.id, asked.options, send)
         await send(api.LogBatch(subscription_id=asked.id, done=True))
         return await reading
 
 
 async def test_held_back_line_survives_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    log = [port.LogLine("stdout", 5, b"held"), port.LogLine("stderr", 6, b"err\n")]
+    log = [driver.LogLine("stdout", 5, b"held"), driver.LogLine("stderr", 6, b"err\n")]
     error = api.LogLine(
         task_id="t1", timestamp_ns=6, stream=api.LOG_STREAM_STDERR, data=b"err", held_since_ns=5
     )
@@ -199,13 +199,13 @@ async def test_held_back_line_survives_a_pause(monkeypatch: pytest.MonkeyPatch) 
 async def test_start_of_a_line_is_not_repeated_after_a_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    log = [port.LogLine("stdout", 5, b"start"), port.LogLine("stdout", 6, b"end\n")]
+    log = [driver.LogLine("stdout", 5, b"start"), driver.LogLine("stdout", 6, b"end\n")]
     start = api.LogLine(task_id="t1", timestamp_ns=5, data=b"start", partial=True)
     assert await read_across_a_pause(monkeypatch, [start], log) == [b"start", b"end"]
 
 
 async def test_lines_survive_a_clock_step_after_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    log = [port.LogLine("stdout", at_ns, b"%d\n" % at_ns) for at_ns in (5, 6, 2)]
+    log = [driver.LogLine("stdout", at_ns, b"%d\n" % at_ns) for at_ns in (5, 6, 2)]
     first = api.LogLine(task_id="t1", timestamp_ns=5, stream=api.LOG_STREAM_STDOUT, data=b"5")
     assert await read_across_a_pause(monkeypatch, [first], log) == [b"5", b"6", b"2"]
 

@@ -17,7 +17,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 )
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.worker.attach import Call, attach
-from swarm.worker.runtime.port import Attachment, Exit, LogLine
+from swarm.worker.runtime.driver import Attachment, Exit, LogLine
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
 

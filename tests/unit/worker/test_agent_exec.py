@@ -12,7 +12,7 @@ import pytest
 from swarm import api
 from swarm.worker import attach
 from swarm.worker.attach import Call, execute
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     ExecOptions,
     ExecProcess,
     LogLine,

@@ -22,7 +22,7 @@ from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database
 from swarm.worker.images.node import NodeImages
 from swarm.worker.network.ports import NodePorts
-from swarm.worker.runtime.port import Attachment, LogLine, RuntimeRefused, TaskRun
+from swarm.worker.runtime.driver import Attachment, LogLine, RuntimeRefused, TaskRun
 from tests.support.agent.runtimes import make_run
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S

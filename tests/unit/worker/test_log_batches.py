@@ -10,8 +10,8 @@ from swarm import api
 from swarm.worker import logs, output_buffer
 from swarm.worker.logs import send_logs
 from swarm.worker.output_buffer import BATCH_LINES
+from swarm.worker.runtime.driver import LogLine, RuntimeFailed
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX
-from swarm.worker.runtime.port import LogLine, RuntimeFailed
 from tests.support.agent.runtimes import make_run
 from tests.support.fakes.runtime import FakeRuntime
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.port import RuntimeFailed, Stats
+from swarm.worker.runtime.driver import RuntimeFailed, Stats
 from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.usage import UsageRecorder
 from swarm.worker.volumes.sizes import FIRST_INTERVAL_S, WALK_TIMEOUT_S, VolumeSizes

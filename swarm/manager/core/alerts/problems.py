@@ -20,7 +20,7 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.coverage import judge_service_coverage, judge_state_coverage
 from swarm.manager.core.volumes.groups import group_of
-from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.locks import transfers_of
 from swarm.manager.core.volumes.policy import (
     group_labels,
     labelled_target,
@@ -71,16 +71,16 @@ from swarm.model.units import (
 )
 
 # A reboot takes less than this, and nobody should be woken for one.
-NODE_PATIENCE_NS = NS_PER_MINUTE
+NODE_ALERT_DELAY_NS = NS_PER_MINUTE
 # This leaves time to pull an image, or to replace the tasks of a node that is down.
-SERVICE_PATIENCE_NS = 2 * NS_PER_MINUTE
+SERVICE_ALERT_DELAY_NS = 2 * NS_PER_MINUTE
 # A drill's finding may be gone once a deployment has ended and its images are copied.
-_DRILL_PATIENCE_NS = 10 * NS_PER_MINUTE
+_DRILL_ALERT_DELAY_NS = 10 * NS_PER_MINUTE
 _EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
 # A transfer that takes longer than this may hang, and holds up the next backups.
-_TRANSFER_PATIENCE_NS = 6 * NS_PER_HOUR
+_TRANSFER_ALERT_DELAY_NS = 6 * NS_PER_HOUR
 # An upgrade that takes longer than this has probably stopped halfway.
-_UPGRADE_PATIENCE_NS = NS_PER_HOUR
+_UPGRADE_ALERT_DELAY_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
 TASKS, DRILL = "tasks", "drill"
@@ -138,7 +138,7 @@ def problems_of_drill(view: View, losses: Iterable[api.Loss]) -> list[api.Proble
             key = finding.service_id
             if key and finding.result == api.DRILL_RESULT_STAYS_DOWN and not finding.accepted:
                 text = f"It would stay down without {loss.name}: {finding.problem} {finding.remedy}"
-                problem = _warning(DRILL, text, _DRILL_PATIENCE_NS)
+                problem = _warning(DRILL, text, _DRILL_ALERT_DELAY_NS)
                 stack = stack_of(view.current_spec(key).annotations.labels)
                 (problem,) = _about("service", key, finding.service_name, [problem], stack)
                 problem_by_service.setdefault(key, problem)
@@ -151,7 +151,7 @@ def problem_without_leader(hostname: str, since_ns: int) -> api.Problem:
         f"Manager {hostname} can't find a leader. Either most managers are down, or {hostname} is "
         "cut off from them. Running tasks keep running."
     )
-    problem = _problem("leader", text, NODE_PATIENCE_NS, since_ns)
+    problem = _problem("leader", text, NODE_ALERT_DELAY_NS, since_ns)
     return _about("cluster", "", "cluster", [problem])[0]
 
 
@@ -172,13 +172,13 @@ def _about(
     return filled
 
 
-def _problem(kind: str, text: str, patience_ns: int = 0, since_ns: int = 0) -> api.Problem:
+def _problem(kind: str, text: str, delay_ns: int = 0, since_ns: int = 0) -> api.Problem:
     sentence = f"{text.rstrip('.')}."
-    return api.Problem(id=kind, text=sentence, notify_after_ns=patience_ns, since_ns=since_ns)
+    return api.Problem(id=kind, text=sentence, notify_after_ns=delay_ns, since_ns=since_ns)
 
 
-def _warning(kind: str, text: str, patience_ns: int = 0, since_ns: int = 0) -> api.Problem:
-    problem = _problem(kind, text, patience_ns, since_ns)
+def _warning(kind: str, text: str, delay_ns: int = 0, since_ns: int = 0) -> api.Problem:
+    problem = _problem(kind, text, delay_ns, since_ns)
     problem.is_warning = True
     return problem
 
@@ -195,7 +195,7 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
                 f" No other node has taken its tasks of {join_names(names, 20)}. See why with "
                 f"`swarmctl explain service {names[0]}`."
             )
-        yield _problem("down", text, NODE_PATIENCE_NS, node.status.changed_at_ns)
+        yield _problem("down", text, NODE_ALERT_DELAY_NS, node.status.changed_at_ns)
     elif size_bytes := node.description.old_kept_bytes:
         text = (
             f"This node still keeps {human_size(size_bytes, 3)} that a restore replaced a month "
@@ -206,7 +206,7 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
     for condition in conditions_of(node):
         make = _problem if condition.effect == api.CONDITION_EFFECT_BLOCK else _warning
         kind = CONDITION_KIND.name_of(condition.kind)
-        yield make(kind, f"This node {describe_condition(condition)}", NODE_PATIENCE_NS)
+        yield make(kind, f"This node {describe_condition(condition)}", NODE_ALERT_DELAY_NS)
 
 
 def _examine_quorum(view: View) -> Iterator[api.Problem]:
@@ -216,7 +216,7 @@ def _examine_quorum(view: View) -> Iterator[api.Problem]:
             f"The quorum is at risk. {voters.up} of {voters.total} managers are up. If one more "
             f"fails, nothing can be changed and no task is replaced. {advise_on_managers(voters)}"
         )
-        yield _warning("quorum", text, NODE_PATIENCE_NS)
+        yield _warning("quorum", text, NODE_ALERT_DELAY_NS)
 
 
 def _examine_rotation(view: View) -> Iterator[api.Problem]:
@@ -228,14 +228,14 @@ def _examine_rotation(view: View) -> Iterator[api.Problem]:
             f"Nodes still trust the old root, because {join_names(names)} has no new certificate. "
             "Start that node, or demote and remove it"
         )
-        yield _warning("rotation", text, NODE_PATIENCE_NS)
+        yield _warning("rotation", text, NODE_ALERT_DELAY_NS)
 
 
 def _examine_versions(view: View) -> Iterator[api.Problem]:
     if features.level_of_cluster(view.cluster()) < features.FEATURE_LEVEL:
         advice = features.advise_upgrade(view.nodes())
         text = f"New features are off until all nodes have the new version. {advice}"
-        yield _warning("versions", text, _UPGRADE_PATIENCE_NS)
+        yield _warning("versions", text, _UPGRADE_ALERT_DELAY_NS)
 
 
 def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
@@ -274,7 +274,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
     yield from islice(_examine_disputes(view, service), 1)
     yield from islice(_examine_backups(view, service, now_ns), 1)
     if service.needs_more_replicas:
-        yield _warning("autoscale", describe_autoscaling(service), SERVICE_PATIENCE_NS)
+        yield _warning("autoscale", describe_autoscaling(service), SERVICE_ALERT_DELAY_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
         yield problem
 
@@ -314,7 +314,7 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
     has_data = any(one.planned_target for one in judged)
     if is_labelled and not has_data and view.running_tasks(service.id):
         text = "Nothing is backed up, because this service writes to no volume on its node's disk"
-        yield _warning("backup", text, SERVICE_PATIENCE_NS)
+        yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
     labels = group_labels(view.current_spec(service.id))
     for data in (one for one in judged if labels and one.planned_target):
         lead = group_of(view, [data.name], data.node_id).lead
@@ -324,7 +324,7 @@ def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[
                 f"with the labels of {lead.service.name}. Keep the backup labels on one of the two "
                 "services."
             )
-            yield _warning("backup", text, SERVICE_PATIENCE_NS)
+            yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
 
 
 def _examine_state_backups(view: View, now_ns: int) -> Iterator[api.Problem]:
@@ -335,8 +335,8 @@ def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
     worst = min((one for one in judged if one.problem), key=lambda c: c.is_warning, default=None)
     if worst is not None:
         # A user who deploys before adding the target, or moves a volume, needs no message.
-        patience_ns = SERVICE_PATIENCE_NS if worst.is_warning else 0
-        yield (_warning if worst.is_warning else _problem)("backup", worst.problem, patience_ns)
+        delay_ns = SERVICE_ALERT_DELAY_NS if worst.is_warning else 0
+        yield (_warning if worst.is_warning else _problem)("backup", worst.problem, delay_ns)
 
 
 def _examine_transfer(
@@ -346,7 +346,7 @@ def _examine_transfer(
     if not has_ended(transfer):
         age_ns = now_ns - transfer.meta.created_at_ns
         text = f"The {what} began {human_duration(age_ns).lower()} ago, and hasn't ended"
-        return _warning(f"slow-{kind}", text) if age_ns > _TRANSFER_PATIENCE_NS else None
+        return _warning(f"slow-{kind}", text) if age_ns > _TRANSFER_ALERT_DELAY_NS else None
     # Data with planned backups has its own problem, which lasts until a backup succeeds.
     is_reported = is_planned and is_backup(transfer)
     # A user waits for each copy, and a mistyped folder must not alarm anybody else.
@@ -384,7 +384,7 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
         return _describe_unplaced(view, service, waiting)
     if service.held and not _waits_for_updates(view, service):
         awaited = " and ".join(map(describe_wait, waited_for(view, service))) or "its dependencies"
-        return _warning(TASKS, f"This service waits for {awaited}", SERVICE_PATIENCE_NS)
+        return _warning(TASKS, f"This service waits for {awaited}", SERVICE_ALERT_DELAY_NS)
     starting = [replica.task for replica in replicas if _is_late(spec, replica, now_ns)]
     if not starting:
         return None
@@ -396,7 +396,7 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     if task.status.err:
         text += f", and waits: {ellipsis(task.status.err, _ERROR_WIDTH_MAX)}"
     since_ns = max(task.meta.created_at_ns, task.start_after_ns)
-    return _warning(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
+    return _warning(TASKS, text, SERVICE_ALERT_DELAY_NS, since_ns)
 
 
 def _examine_global(view: View, criteria: Criteria) -> api.Problem | None:
@@ -413,7 +413,7 @@ def _examine_global(view: View, criteria: Criteria) -> api.Problem | None:
         text = f"No node can take a new task of this service: {shown.no_node}"
     else:
         return None
-    return _problem(TASKS, text, SERVICE_PATIENCE_NS)
+    return _problem(TASKS, text, SERVICE_ALERT_DELAY_NS)
 
 
 def _describe_broken(view: View, replica: Replica) -> api.Problem:
@@ -430,7 +430,7 @@ def _describe_broken(view: View, replica: Replica) -> api.Problem:
         text += f"{', last' if failures > 1 else ''} on {view.node_name(task.node_id)}: {error}"
     if replica.state is ReplicaState.GIVEN_UP:
         text += ". It isn't restarted"
-    problem = _problem(TASKS, text, SERVICE_PATIENCE_NS, replica.streak.since_ns)
+    problem = _problem(TASKS, text, SERVICE_ALERT_DELAY_NS, replica.streak.since_ns)
     problem.task_id = task.id
     return problem
 
@@ -446,7 +446,7 @@ def _describe_unplaced(
         reason = reason.removeprefix(f"{explain_counts({Reason.NOT_AVAILABLE: 1})}: ")
     text = f"{_count_tasks(waiting)} without a node{reason and ': '}{reason}"
     # The tasks' age doesn't date the problem, because each deployment replaces them.
-    problem = (_problem if reason else _warning)(TASKS, text, SERVICE_PATIENCE_NS)
+    problem = (_problem if reason else _warning)(TASKS, text, SERVICE_ALERT_DELAY_NS)
     problem.cause_id = cause_id
     return problem
 

@@ -44,7 +44,7 @@ class ProxyRoutes:
         """Return the new and changed definitions of a new revision. Only those are checked."""
         return [one for one in self._read(row) if one not in self.find_kept(row)]
 
-    def find_rivals(self, row: api.ServiceRevision, name: str | None) -> Iterator[Held]:
+    def find_conflicts(self, row: api.ServiceRevision, name: str | None) -> Iterator[Held]:
         """Yield other stacks' definitions with this host or global name. None yields all."""
         for _, other in self.view.find_current(by_proxy_name, name):
             if other.service_id != row.service_id and owner_of(other.spec) != owner_of(row.spec):
@@ -72,24 +72,24 @@ class ProxyRoutes:
     def _find_conflicts(self, row: api.ServiceRevision, own: Definition) -> Iterator[str]:
         yield from _find_crashes(own)
         for name in own.global_names:
-            for rival in self.find_rivals(row, name):
+            for holder in self.find_conflicts(row, name):
                 # Traefik accepts equal middlewares. A deployer's copy would block the next change.
-                is_copy = own.kind.endswith("middlewares") and own == rival.definition
+                is_copy = own.kind.endswith("middlewares") and own == holder.definition
                 if not is_copy or row.spec.confined:
                     yield (
-                        f"{_name(rival.spec)} already has the Traefik {rival.definition}. "
+                        f"{_name(holder.spec)} already has the Traefik {holder.definition}. "
                         f"Give your {own} another name, such as {_name(row.spec)}."
                     )
         has_wildcard = any(match.host.startswith(ANY_HOST) for match in own.matches)
         for host in [None] if has_wildcard else own.hosts:
-            for rival in self.find_rivals(row, host):
-                yield from _find_overlaps(own, rival, host)
+            for holder in self.find_conflicts(row, host):
+                yield from _find_overlaps(own, holder, host)
         for host in filter(is_domain, own.hosts):
-            for rival in self.find_rivals(row, host):
-                yield from self._check_sharing(row, own, rival, host)
+            for holder in self.find_conflicts(row, host):
+                yield from self._check_sharing(row, own, holder, host)
 
     def _check_sharing(
-        self, row: api.ServiceRevision, own: Definition, rival: Held, host: str
+        self, row: api.ServiceRevision, own: Definition, holder: Held, host: str
     ) -> Iterator[str]:
         """Require an admin's consent, because one path such as /login can collect passwords."""
         kept = [old for old in self.find_kept(row) if host in old.hosts]
@@ -97,11 +97,11 @@ class ProxyRoutes:
             return
         users = self.view.find(api.User, by_granted_domain, host)
         # A stack that has the domain already isn't blocked by its neighbour's missing right.
-        for spec in (row.spec,) if kept else (row.spec, rival.spec):
+        for spec in (row.spec,) if kept else (row.spec, holder.spec):
             stack = owner_of(spec)
             if spec.confined and not any(owns_stack(user, stack) for user in users):
                 yield (
-                    f"{_name(rival.spec)} already has the domain {host}. Choose another domain. "
+                    f"{_name(holder.spec)} already has the domain {host}. Choose another domain. "
                     f"To share it, give it to the deployer of {stack} with "
                     f"`swarmctl user update --domain-add {host} USER`."
                 )
@@ -123,9 +123,9 @@ def _find_crashes(own: Definition) -> Iterator[str]:
         yield f"{problem} Name a user in basicauth.users."
 
 
-def _find_overlaps(own: Definition, rival: Held, host: str | None) -> Iterator[str]:
+def _find_overlaps(own: Definition, holder: Held, host: str | None) -> Iterator[str]:
     """Describe each path of `host`, or of all hosts, at which one router would hide the other."""
-    other = rival.definition
+    other = holder.definition
     if own.entry_points.isdisjoint(other.entry_points):
         return
     matches = ([m for m in one.matches if host in (None, m.host)] for one in (own, other))
@@ -138,13 +138,13 @@ def _find_overlaps(own: Definition, rival: Held, host: str | None) -> Iterator[s
             if mine.covers(theirs) != theirs.covers(mine):
                 side = "below" if hides else "above"
                 remedy = f"Give your {own} a priority {side} {other.priority}."
-            yield f"{_name(rival.spec)} already serves {place[:300]}. {remedy}"
+            yield f"{_name(holder.spec)} already serves {place[:300]}. {remedy}"
         elif mine.host == ANY_HOST != theirs.host and not mine.is_partial:
             # Forgotten brackets make such a rule: Host(`a.x`) && Path(`/a`) || Path(`/b`).
             is_unasked = "priority" not in own.options and own.priority >= other.priority
             if is_unasked and theirs.covers(mine._replace(host=theirs.host)):
                 yield (
-                    f"its {own} would take {mine.prefix[:100]} from {_name(rival.spec)}. Give each "
+                    f"its {own} would take {mine.prefix[:100]} from {_name(holder.spec)}. Give each "
                     "alternative of its rule a Host, or set its priority."
                 )
 

@@ -1,13 +1,13 @@
 """Warn if a service mounts Docker's socket on a worker, where it shows one node (decision 34).
 
-The scheduler prefers a manager for such a service (see scheduler/companions.py). A global service
+The scheduler prefers a manager for such a service (see scheduler/colocation.py). A global service
 gets no warning, because each of its tasks is meant for its own node.
 """
 
 from collections.abc import Iterator
 
 from swarm import api
-from swarm.manager.core.scheduler.companions import has_room_for_group
+from swarm.manager.core.scheduler.colocation import has_room_for_group
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.explain import explain_rejection
 from swarm.manager.core.scheduler.filters import why_unfit
@@ -47,11 +47,11 @@ def _advise_on_placement(view: View, service: api.Service, spec: api.ServiceSpec
     )
     demand = managers.demand(view, service.id, service.revision)
     affinity = affinity_of(view, managers, first) or VolumeAffinity()
-    obstacles = [_find_obstacle(view, info, demand, affinity) for info in managers]
-    if all(obstacles):
-        return f"Manager {hostname_of(next(iter(managers)).node)} {obstacles[0]}"
+    reasons = [_why_unfit(view, info, demand, affinity) for info in managers]
+    if all(reasons):
+        return f"Manager {hostname_of(next(iter(managers)).node)} {reasons[0]}"
     per_node = 1 if demand.host_ports else demand.max_replicas_per_node
-    if 0 < (places := per_node * obstacles.count("")) < most_replicas(spec):
+    if 0 < (places := per_node * reasons.count("")) < most_replicas(spec):
         return f"The managers can take only {places} of the replicas. Run fewer, or add a manager."
     return (
         "Move the tasks to a manager with `swarmctl service update --force`." if has_stray else ""
@@ -62,19 +62,19 @@ def _is_drained(view: View, node_id: str) -> bool:
     return (view.node(node_id) or api.Node()).spec.availability == api.NODE_AVAILABILITY_DRAIN
 
 
-def _find_obstacle(view: View, info: NodeInfo, demand: Demand, affinity: VolumeAffinity) -> str:
+def _why_unfit(view: View, info: NodeInfo, demand: Demand, affinity: VolumeAffinity) -> str:
     """Return why the scheduler passes over a manager and what helps, or "" if it doesn't."""
     node, remedy = info.node, "To see the whole cluster, the service must run on a manager."
     if reason := explain_rejection(info, "", demand):
         return f"{reason}. {remedy}"
-    for service_id, other in affinity.companions.items():
+    for service_id, other in affinity.colocated.items():
         if why_unfit(node, other) is not None:
             name = view.current_spec(service_id).annotations.name
             return f"can't run {name}, which needs the same volumes. {remedy}"
     preferred = affinity.preferred_node_ids
-    if affinity.obstacle_on(node.id) or (preferred and node.id not in preferred):
+    if affinity.why_unfit_on(node.id) or (preferred and node.id not in preferred):
         move = f"swarmctl volume move --to {hostname_of(node)} VOLUME"
         return f"doesn't have the service's data. To see the whole cluster, run `{move}`."
-    if not has_room_for_group(info, demand, affinity.companions):
+    if not has_room_for_group(info, demand, affinity.colocated):
         return f"has no room for all services that need the same volumes. {remedy}"
     return ""

@@ -31,9 +31,9 @@ def why_no_network(view: View, spec: api.ServiceSpec) -> str:
     if first is None:
         return ""
     demand = demand_of(spec)
-    if not all(map(demand.network_obstacle, view.nodes())):
+    if not all(map(demand.why_network_unfit, view.nodes())):
         return ""
-    return f"{first.description.hostname} {demand.network_obstacle(first)}"
+    return f"{first.description.hostname} {demand.why_network_unfit(first)}"
 
 
 def warn_of_waiting(view: View, spec: api.ServiceSpec) -> list[str]:

@@ -63,7 +63,7 @@ class Judgement:
         self.release, self.now_ns = release, now_ns
         self.result, self.trial_ends_ns = _SUCCEEDED, 0
         # The name of the first service that was found not to have succeeded.
-        self.obstacle = ""
+        self.blocker = ""
 
     def examine_tasks(self, view: View, first: str = "") -> Iterator[None]:
         """Find the result, starting with the service named `first`. Yield after each task."""
@@ -87,7 +87,7 @@ class Judgement:
             self.trial_ends_ns = max(self.trial_ends_ns, health.trial_ends_ns)
             result = _describe_health(criteria, health, released)
             if result != _SUCCEEDED:
-                self.obstacle = self.obstacle or entry.name
+                self.blocker = self.blocker or entry.name
             self.result = min(self.result, result, key=lambda one: _WORST_FIRST.index(one.state))
 
 

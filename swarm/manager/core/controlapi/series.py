@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_repository
-from swarm.manager.core.transfers.obstacles import TEST_RESTORE
+from swarm.manager.core.transfers.preconditions import TEST_RESTORE
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict, has_ended
 
 

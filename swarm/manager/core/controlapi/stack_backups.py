@@ -8,12 +8,12 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.controlapi.backup_targets import find_target
 from swarm.manager.core.controlapi.ownership import stack_of_volume
-from swarm.manager.core.controlapi.transfers import check_turn, target_for
+from swarm.manager.core.controlapi.transfers import check_concurrency_limit, target_for
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.transfers import backups
-from swarm.manager.core.transfers.obstacles import TEST_RESTORE
+from swarm.manager.core.transfers.preconditions import TEST_RESTORE
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of
 from swarm.manager.core.volumes.coverage import target_of_last
@@ -87,7 +87,7 @@ def new_stack_backup(
         for group in groups
     ]
     for row in rows:
-        check_turn(view, row)
+        check_concurrency_limit(view, row)
     return backups.as_stack_backup(view, stack, rows)
 
 

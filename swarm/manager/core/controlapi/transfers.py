@@ -19,8 +19,12 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_owner, by_set, by_writing_service
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers import backups, copies
-from swarm.manager.core.transfers.obstacles import choose_destination, find_obstacle, is_irrevocable
-from swarm.manager.core.transfers.turns import parts_of
+from swarm.manager.core.transfers.concurrency_limits import parts_of
+from swarm.manager.core.transfers.preconditions import (
+    choose_destination,
+    find_unmet_precondition,
+    is_irrevocable,
+)
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.anonymous import alias_of, describe_data
 from swarm.manager.core.volumes.coverage import is_current, target_of_last
@@ -31,7 +35,7 @@ from swarm.manager.core.volumes.groups import (
     groups_of_stack,
     is_copied_folder,
 )
-from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.locks import find_transfers
 from swarm.manager.core.volumes.policy import labelled_target
 from swarm.model.limits import SET_PARTS_MAX, TRANSFERS_MAX
 from swarm.model.messages import copy_with
@@ -435,15 +439,15 @@ def checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfer
     nodes = NodeSet()
     if not is_backup(transfer):
         transfer.to_node_id, nodes = _find_destination(view, transfer, to_node_id)
-    check_turn(view, transfer)
-    if obstacle := find_obstacle(view, nodes, transfer):
-        raise FailedPrecondition(obstacle)
+    check_concurrency_limit(view, transfer)
+    if unmet := find_unmet_precondition(view, nodes, transfer):
+        raise FailedPrecondition(unmet)
     return transfer
 
 
-def check_turn(view: View, transfer: api.Transfer) -> None:
-    """Raise InvalidRequest if the transfer can't even wait for its turn."""
-    # Scheduled backups have no limit, and must not use up the turns of restores.
+def check_concurrency_limit(view: View, transfer: api.Transfer) -> None:
+    """Raise InvalidRequest if the transfer can't even be queued."""
+    # Scheduled backups have no limit, and must not use up the limit of restores.
     if sum(row.kind == transfer.kind for row in view.rows(api.Transfer)) >= TRANSFERS_MAX:
         raise FailedPrecondition(
             f"There were {TRANSFERS_MAX} {kind_name(transfer)} requests lately. Try again later."
@@ -470,7 +474,7 @@ def _find_destination(view: View, transfer: api.Transfer, node_id: str) -> tuple
 
 
 def _excludes(other: api.Transfer, new: api.Transfer) -> bool:
-    """Return False if `new` can wait for its turn behind `other`."""
+    """Return False if `new` can be queued behind `other`."""
     if not is_backup(other):
         return not has_ended(other)
     return new.kind == other.kind and other.phase == api.TRANSFER_PHASE_WAITING

@@ -11,7 +11,7 @@ from swarm.manager.core.store.kinds import by_writing_service
 from swarm.manager.core.store.objects import replacement_of, wrap
 from swarm.manager.core.volumes import anonymous, records
 from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.locks import transfers_of
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_conflict, has_ended
 from swarm.model.units import join_names

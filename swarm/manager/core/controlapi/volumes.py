@@ -19,7 +19,7 @@ from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.volumes import anonymous, marks, records
 from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.manager.core.volumes.groups import has_data_to_copy
-from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.locks import find_transfers
 from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with

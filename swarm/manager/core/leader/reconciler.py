@@ -50,7 +50,7 @@ from swarm.manager.core.store.image_names import find_revisions
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.reverse_index import ReverseIndex
-from swarm.manager.core.transfers.agenda import Agenda
+from swarm.manager.core.transfers.work_queue import TransferQueue
 from swarm.model.calls.rate_limit import RateLimit
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE
@@ -58,7 +58,7 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.services.updates import in_progress
 from swarm.model.time.timers import Wakeups
-from swarm.model.transfers import held_node_ids
+from swarm.model.transfers import locked_node_ids
 from swarm.model.units import NS_PER_SECOND
 
 # Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
@@ -145,7 +145,7 @@ class Reconciler:
                 # It moves tasks only if the steps before it had nothing to do.
                 Rebalancer(): Stage.AFTER_ORCHESTRATORS,
                 # The scheduler must see a transfer's hold end only once that is committed.
-                Agenda(): Stage.AFTER_SCHEDULER,
+                TransferQueue(): Stage.AFTER_SCHEDULER,
                 CaRotation(): Stage.AFTER_SCHEDULER,
                 FeatureLevel(): Stage.AFTER_SCHEDULER,
                 ReleaseRecorder(): Stage.AFTER_SCHEDULER,
@@ -413,7 +413,7 @@ class Reconciler:
 
     def _transfer_changed(self, old: api.Transfer, new: api.Transfer, view: View) -> None:
         """Evict tasks when a transfer begins to hold their volumes, and place them when it ends."""
-        for node_id in sorted({*held_node_ids(old)} ^ {*held_node_ids(new)}):
+        for node_id in sorted({*locked_node_ids(old)} ^ {*locked_node_ids(new)}):
             self._scheduler.node_changed(node_id, view)
             self._queue_node_slots(node_id, view)
 

@@ -24,7 +24,7 @@ class ReleaseRecorder(Controller):
         self._dirty_stacks: dict[str, None] = {}
         self._trial_ends = Wakeups[str, int]()
         # The service that kept a stack from succeeding probably still does, so it is judged first.
-        self._obstacle_by_stack: dict[str, str] = {}
+        self._blocker_by_stack: dict[str, str] = {}
         self._current: tuple[Judgement, Iterator[None]] | None = None
 
     def start(self, view: View) -> None:
@@ -60,7 +60,7 @@ class ReleaseRecorder(Controller):
             return
         judgement, steps = current
         with ctx.quarantine.guard(api.TABLE_RELEASE, judgement.release.id):
-            steps = takewhile(lambda _: not judgement.obstacle, steps)
+            steps = takewhile(lambda _: not judgement.blocker, steps)
             if len(list(islice(steps, _TASKS_PER_PASS))) == _TASKS_PER_PASS:
                 self._current = current
             else:
@@ -69,7 +69,7 @@ class ReleaseRecorder(Controller):
     def _begin_judgement(self, ctx: PassContext) -> tuple[Judgement, Iterator[None]] | None:
         for stack in list(islice(self._dirty_stacks, _TASKS_PER_PASS)):
             del self._dirty_stacks[stack]
-            first = self._obstacle_by_stack.pop(stack, "")
+            first = self._blocker_by_stack.pop(stack, "")
             for release in ctx.draft.base.releases_of(stack)[-1:]:
                 if not release.HasField("result"):
                     self._stack_by_service |= {one.service_id: stack for one in release.services}
@@ -80,7 +80,7 @@ class ReleaseRecorder(Controller):
 
     def _record(self, ctx: PassContext, judgement: Judgement) -> None:
         release = judgement.release
-        self._obstacle_by_stack[release.stack] = judgement.obstacle
+        self._blocker_by_stack[release.stack] = judgement.blocker
         if judgement.trial_ends_ns > judgement.now_ns:
             self._trial_ends.set(release.stack, judgement.trial_ends_ns)
         elif judgement.result.state == api.RELEASE_STATE_SUCCEEDED and (

@@ -11,7 +11,7 @@ from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.volumes import holds, records
+from swarm.manager.core.volumes import locks, records
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.nodes.conditions import SHUT_DOWN, conditions_of, is_blocked, is_shutting_down
@@ -22,7 +22,7 @@ from swarm.model.transfers import describe_transfer
 
 class Eviction(Enum):
     VOLUME_ABANDONED = auto()
-    VOLUME_HELD = auto()
+    VOLUME_LOCKED = auto()
     NODE_DOWN = auto()
     NODE_DRAINED = auto()
     NODE_UNFIT = auto()
@@ -39,8 +39,8 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
     if data_of(task):
         if name := records.find_abandoned(view, task):
             yield Eviction.VOLUME_ABANDONED, f"its {describe_data(view, name)} was abandoned"
-        if (transfer := holds.hold_on(view, task)) is not None:
-            yield Eviction.VOLUME_HELD, f"stopped for the {describe_transfer(transfer)}"
+        if (transfer := locks.lock_on(view, task)) is not None:
+            yield Eviction.VOLUME_LOCKED, f"stopped for the {describe_transfer(transfer)}"
     node, demand = view.node(task.node_id), nodes.demand(view, task.service_id, task.revision)
     if is_down(node):
         yield Eviction.NODE_DOWN, ""
@@ -113,4 +113,4 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
 def stays_with_volumes(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task stays on its draining node for as long as its volumes do."""
     node = ctx.node_of(task)
-    return node is not None and holds.may_return(ctx.draft, data_of(task), node)
+    return node is not None and locks.may_return(ctx.draft, data_of(task), node)

@@ -220,7 +220,7 @@ def stranded_task(ctx: PassContext, tasks: Sequence[api.Task]) -> api.Task | Non
 def _may_await_node(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task may have started, and could stay on its node if that were up."""
     # A transfer and the node's own troubles may be over when the node returns.
-    passing = (Eviction.VOLUME_HELD, Eviction.NODE_BLOCKED, Eviction.NODE_OVERCOMMITTED)
+    passing = (Eviction.VOLUME_LOCKED, Eviction.NODE_BLOCKED, Eviction.NODE_OVERCOMMITTED)
     return (
         task.desired_state == api.TASK_STATE_RUNNING
         and not node_rules.is_lost(ctx.node_of(task), ctx.now_ns)

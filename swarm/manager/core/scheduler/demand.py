@@ -69,7 +69,7 @@ class Demand:
         amounts = (self.nano_cpus, self.memory_bytes, self.max_replicas_per_node)
         return any(amounts) or bool(self.generic or self.host_ports)
 
-    def runtime_obstacle(self, node: api.Node) -> str:
+    def why_runtime_unfit(self, node: api.Node) -> str:
         """Return why the node's runtime can't run the task, or "" if it can."""
         if self.container_need and runs_only_demo(node):
             return f"can't run {self.container_need}, because it has no container runtime"
@@ -77,7 +77,7 @@ class Demand:
             return "can't run a deployer's task, because its runtime process confines nothing"
         return ""
 
-    def network_obstacle(self, node: api.Node) -> str:
+    def why_network_unfit(self, node: api.Node) -> str:
         """Return why the task can't join its networks on this node, or "" if it can."""
         for network in self.networks:
             if reason := _why_not_joinable(network, node):

@@ -13,7 +13,7 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.scheduler import volume_affinity
-from swarm.manager.core.scheduler.companions import find_companions, suits_all
+from swarm.manager.core.scheduler.colocation import find_colocated, suits_all
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit
@@ -149,15 +149,15 @@ def _sharing_advice(
     if not holders or any(why_unfit(one.node, demand) in _MAY_PASS for one in holders):
         return ""
     name = next(iter(affinity.node_ids_by_volume))
-    companions = find_companions(view, nodes, task, records.find_group(view, name))
+    colocated = find_colocated(view, nodes, task, records.find_group(view, name))
     fitting = [one.node for one in nodes.walk(demand) if why_unfit(one.node, demand) is None]
-    if not companions or not fitting:
+    if not colocated or not fitting:
         return ""
     place = f"{describe_data(view, name)} is on {holders[0].node.description.hostname}"
-    if node := next((one for one in fitting if suits_all(one, companions.values())), None):
+    if node := next((one for one in fitting if suits_all(one, colocated.values())), None):
         move = f"swarmctl volume move --to {records.unique_name(view, node)} {alias_of(view, name)}"
         return f"{place}. Move it to a node that can run all its services with `{move}`."
-    others = (row.name for row in map(view.service, companions) if row is not None)
+    others = (row.name for row in map(view.service, colocated) if row is not None)
     return (
         f"{place}. Services {join_names(sorted([task.service_name, *others]))} share volumes, but "
         "no node can run them all. Change what they require, or keep the files on a file server."
@@ -314,8 +314,8 @@ def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo)
     This takes the location of the task's volumes into account.
     """
     affinity = volume_affinity.affinity_of(view, nodes, task)
-    if affinity is not None and (obstacle := affinity.obstacle_on(info.node.id)):
-        return obstacle
+    if affinity is not None and (reason := affinity.why_unfit_on(info.node.id)):
+        return reason
     reason = volume_affinity.rejection_on(view, nodes, task, info.node.id)
     demand = nodes.demand(view, task.service_id, task.revision)
     return _explain_reason(reason, info, task.service_id, demand)
@@ -344,9 +344,9 @@ def _explain_reason(
         case Reason.PLATFORM:
             return _explain_platform(info.node, demand)
         case Reason.RUNTIME:
-            return demand.runtime_obstacle(info.node)
+            return demand.why_runtime_unfit(info.node)
         case Reason.NETWORK:
-            return demand.network_obstacle(info.node)
+            return demand.why_network_unfit(info.node)
         case Reason.HOST_PORT:
             taken = next(port for port, ip in demand.host_ports if info.uses_port(port, ip))
             return f"already uses port {taken[1]}/{PROTOCOL.name_of(taken[0])}"
@@ -459,7 +459,7 @@ def _what_is_missing(nodes: Sequence[api.Node], demand: Demand, counts: dict[Rea
         parts.append(_access_advice(demand))
     if Reason.NETWORK in counts:
         node = next(node for node in nodes if why_unfit(node, demand) is Reason.NETWORK)
-        parts.append(f"{node.description.hostname} {demand.network_obstacle(node)}")
+        parts.append(f"{node.description.hostname} {demand.why_network_unfit(node)}")
     if Reason.PLATFORM in counts:
         parts.append(_name_platforms(demand))
     if Reason.UNHEALTHY in counts:

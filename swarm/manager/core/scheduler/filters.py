@@ -51,9 +51,9 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
         return Reason.HOST_ACCESS
     if not demand.runs_on_platform(info.node):
         return Reason.PLATFORM
-    if demand.runtime_obstacle(info.node):
+    if demand.why_runtime_unfit(info.node):
         return Reason.RUNTIME
-    if demand.network_obstacle(info.node):
+    if demand.why_network_unfit(info.node):
         return Reason.NETWORK
     if _lacks_port(info, demand):
         return Reason.HOST_PORT
@@ -98,7 +98,7 @@ def _supports_task(info: NodeInfo, demand: Demand) -> bool:
     can_join = all(info.has_networks and not network.encrypted for network in demand.networks)
     if can_join and not info.is_limited:
         return True
-    return not (demand.runtime_obstacle(info.node) or demand.network_obstacle(info.node))
+    return not (demand.why_runtime_unfit(info.node) or demand.why_network_unfit(info.node))
 
 
 def has_room(info: NodeInfo, service_id: str, demand: Demand) -> bool:

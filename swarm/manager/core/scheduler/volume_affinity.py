@@ -12,7 +12,7 @@ For each volume that a task mounts, the first rule that finds a record decides:
 If a rule finds several nodes, the user must decide, unless running replicas keep these copies side
 by side on purpose. If no rule applies, the task gets a new volume. It prefers a node with other
 data of the same group, so that a service which mounts it all finds it together. Otherwise it
-prefers a node that can run all services of the group (see companions.py).
+prefers a node that can run all services of the group (see colocation.py).
 
 The user must also decide if a node disputes a record after a recovery (see volumes/marks.py).
 """
@@ -24,20 +24,20 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
 from swarm import api
-from swarm.manager.core.scheduler.companions import Tier, find_companions, list_tiers
+from swarm.manager.core.scheduler.colocation import Tier, find_colocated, list_tiers
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
 from swarm.manager.core.scheduler.sample import take_sample
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_abandonment
-from swarm.manager.core.volumes import anonymous, holds, marks, records
+from swarm.manager.core.volumes import anonymous, locks, marks, records
 from swarm.manager.core.volumes.policy import labelled_target, target_name_of
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import MULTI_WRITER
-from swarm.model.transfers import held_node_ids
+from swarm.model.transfers import locked_node_ids
 from swarm.model.volumes import describe_volume, is_folder
 
 _Records = Sequence[api.VolumeRecord]
@@ -57,7 +57,7 @@ class VolumeAffinity:
     taken_node_ids: set[str] = field(default_factory=set[str])
     preferred_node_ids: set[str] = field(default_factory=set[str])
     # Maps the id of each service that must follow the task's new volumes to its demand.
-    companions: dict[str, Demand] = field(default_factory=dict[str, Demand])
+    colocated: dict[str, Demand] = field(default_factory=dict[str, Demand])
     # The node of the service's backup target. A new volume there couldn't be backed up.
     avoided_node_id: str = ""
     # True if a transfer holds a volume of such a name on some node.
@@ -76,9 +76,9 @@ class VolumeAffinity:
         A task that needs no existing volume may run on the nodes in `anywhere`.
         """
         node_ids = next(iter(self.node_ids_by_volume.values()), (i.node.id for i in anywhere))
-        return (node_id for node_id in node_ids if not self.obstacle_on(node_id))
+        return (node_id for node_id in node_ids if not self.why_unfit_on(node_id))
 
-    def obstacle_on(self, node_id: str) -> str:
+    def why_unfit_on(self, node_id: str) -> str:
         """Return why the task's data keeps it off the node, or an empty string."""
         for name, node_ids in self.undecided.items():
             has = "has" if node_id in node_ids else "doesn't have"
@@ -117,7 +117,7 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
     has_preference = any(
         (
             affinity.preferred_node_ids,
-            affinity.companions,
+            affinity.colocated,
             affinity.avoided_node_id,
             demand.docker_socket,
         )
@@ -148,7 +148,7 @@ class _Search:
         name = records.volume_name(self.view, self.task, source, api.Node())
         if name is None:
             return
-        self.affinity.has_transfer |= any(map(held_node_ids, holds.transfers_of(self.view, name)))
+        self.affinity.has_transfer |= any(map(locked_node_ids, locks.transfers_of(self.view, name)))
         own = [row for row in written if row.name == name]
         if self.locate_own(own):
             return
@@ -169,13 +169,13 @@ class _Search:
         return is_per_replica or any(map(self._ties_replicas, self._active_records(source)))
 
     def _prefer_group(self, group: Sequence[str]) -> None:
-        companions = find_companions(self.view, self.nodes, self.task, group)
+        colocated = find_colocated(self.view, self.nodes, self.task, group)
         rows = chain(
             *map(self._active_records, group[1:]),
-            *(self._find_unnamed(*companion) for companion in companions.items()),
+            *(self._find_unnamed(*service) for service in colocated.items()),
         )
         self.affinity.preferred_node_ids.update(r.node_id for r in rows if self._ties_replicas(r))
-        self.affinity.companions |= companions
+        self.affinity.colocated |= colocated
 
     def _active_records(self, name: str) -> _Records:
         return [row for row in records.records_named(self.view, name) if not row.abandoned]
@@ -306,7 +306,7 @@ def choose_node(
 ) -> str | None:
     """Return the best node that the task's data allows and that can accept the task, or None."""
     demand = nodes.demand(view, task.service_id, task.revision)
-    tiers = list_tiers(view, task, demand, affinity.companions, now_ns)
+    tiers = list_tiers(view, task, demand, affinity.colocated, now_ns)
     chosen = (_choose_in_tier(view, nodes, task, affinity, tier, now_ns) for tier in tiers)
     return next(filter(None, chosen), None)
 
@@ -358,10 +358,10 @@ def rejection_on(view: View, nodes: NodeSet, task: api.Task, node_id: str) -> Re
         return Reason.NOT_AVAILABLE
     demand = nodes.demand(view, task.service_id, task.revision)
     names = _names(view, task, demand, info)
-    if holds.find_hold(view, names, node_id) is not None:
+    if locks.find_lock(view, names, node_id) is not None:
         return Reason.TRANSFER
     is_ready = info.node.status.state == api.NODE_STATE_READY
-    if task.slot and is_ready and holds.may_return(view, names, info.node):
+    if task.slot and is_ready and locks.may_return(view, names, info.node):
         info = replace(info, available=True)
     reason = first_rejection(info, task.service_id, demand)
     if reason is None and find_stopping_writer(view, task, node_id, names):

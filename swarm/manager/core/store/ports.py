@@ -38,16 +38,18 @@ def find_port_conflict(view: View, ports: Iterable[api.PortConfig], own_id: str)
     """Return an error message for the first port that conflicts with another service, or None."""
     addresses_by_service: dict[str, _AddressesByPort] = {}
     for port in ports:
-        for mode, rival in _rivals_of(view, port, own_id):
-            if rival.id not in addresses_by_service:
-                addresses_by_service[rival.id] = _addresses_by_port(rival)
-            held = addresses_by_service[rival.id][mode, port_key(port)]
+        for mode, other in _conflicts_of(view, port, own_id):
+            if other.id not in addresses_by_service:
+                addresses_by_service[other.id] = _addresses_by_port(other)
+            held = addresses_by_service[other.id][mode, port_key(port)]
             if any(addresses_overlap(host_ip, port.host_ip) for host_ip in held):
-                return _port_taken(port_key(port), rival)
+                return _port_taken(port_key(port), other)
     return None
 
 
-def _rivals_of(view: View, port: api.PortConfig, own_id: str) -> Iterator[tuple[int, api.Service]]:
+def _conflicts_of(
+    view: View, port: api.PortConfig, own_id: str
+) -> Iterator[tuple[int, api.Service]]:
     """Yield (publish mode, service) for the other services that may conflict with the port."""
     if not port.published_port:
         return
@@ -55,9 +57,9 @@ def _rivals_of(view: View, port: api.PortConfig, own_id: str) -> Iterator[tuple[
     if port.publish_mode == api.PUBLISH_MODE_INGRESS:
         modes.append(api.PUBLISH_MODE_HOST)
     for mode in modes:
-        for rival_id in view.port_holders(mode, *port_key(port)):
-            if rival_id != own_id and (rival := view.service(rival_id)) is not None:
-                yield mode, rival
+        for other_id in view.port_holders(mode, *port_key(port)):
+            if other_id != own_id and (other := view.service(other_id)) is not None:
+                yield mode, other
 
 
 def _addresses_by_port(service: api.Service) -> _AddressesByPort:

@@ -223,8 +223,8 @@ class Store(Tables):
     def _check_proxy_names(self, row: api.ServiceRevision) -> None:
         """Reject a revision if another transaction has added one of its names since its check."""
         for name in row.added_proxy_names:
-            for rival in self.find(api.ServiceRevision, by_added_proxy_name, name):
-                if row.checked_at_version < rival.meta.version <= self._version:
+            for other in self.find(api.ServiceRevision, by_added_proxy_name, name):
+                if row.checked_at_version < other.meta.version <= self._version:
                     message = "Somebody else has just changed this route. Run the command again."
                     raise _Rejected(api.RESULT_VERSION, message)
 

@@ -9,11 +9,11 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_phase
-from swarm.manager.core.transfers.turns import waits_for
+from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import is_current, policy_of_data
 from swarm.manager.core.volumes.groups import Group, find_lead_writer, group_of, groups_of_stack
-from swarm.manager.core.volumes.holds import find_transfers, transfers_of
+from swarm.manager.core.volumes.locks import find_transfers, transfers_of
 from swarm.manager.core.volumes.policy import default_target, is_excluded, policy_of, target_name_of
 from swarm.model.limits import SET_PARTS_MAX
 from swarm.model.messages import copy_with
@@ -26,8 +26,8 @@ from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 # backup also waits this long for a volume that is busy.
 RETRY_NS = NS_PER_HOUR
 # The state's backup waits this long for those of the volumes.
-_STATE_PATIENCE_NS = 3 * NS_PER_HOUR
-# All waiting transfers are examined whenever a turn ends. So further backups wait without a row.
+_STATE_TIMEOUT_NS = 3 * NS_PER_HOUR
+# All waiting transfers are examined whenever one ends. So further backups wait without a row.
 _WAITING_MAX = 10
 _DEFER_NS = 10 * NS_PER_SECOND
 # If an attempt is further in the future than this, a leader's clock was wrong.
@@ -141,7 +141,7 @@ def start_state_backup_if_due(ctx: PassContext, target_id: str) -> int | None:
         return due_ns
     # The state comes after the volumes, so that its records name their newest backups.
     others = (row for row in view.rows(api.Transfer) if is_backup(row) and not has_ended(row))
-    is_early = now_ns < due_ns + _STATE_PATIENCE_NS and next(others, None) is not None
+    is_early = now_ns < due_ns + _STATE_TIMEOUT_NS and next(others, None) is not None
     if is_early or _is_booting(view):
         return now_ns + _DEFER_NS
     view.create(new_state_backup(view, ctx.ids.new(), target))
@@ -195,7 +195,7 @@ def as_stack_backup(view: View, stack: str, rows: Sequence[api.Transfer]) -> Seq
         part = api.BackupPart(set_id=row.set_id, number=number, count=len(rows), release=release)
         row.backup.part.CopyFrom(part)
         if len(rows) > 1:
-            row.gate.SetInParent()
+            row.barrier.SetInParent()
     return rows
 
 

@@ -39,7 +39,7 @@ def find_writers(view: View, copy: api.Transfer) -> list[api.Service]:
     return [one for one in filter(None, map(view.service, sorted(ids))) if _runs_again(view, one)]
 
 
-def list_obstacles(view: View, copy: api.Transfer) -> Iterator[str]:
+def list_unmet_preconditions(view: View, copy: api.Transfer) -> Iterator[str]:
     """Yield the reasons why the copy must fail, as sentences for the user."""
     source, name = copy.volumes
     record = records.get_record(view, source, copy.node_id) or api.VolumeRecord()
@@ -85,7 +85,7 @@ def _check_name_free(
 ) -> Iterator[str]:
     rows = records.records_named(view, name)
     node_ids = [
-        *(row.node_id for row in rows if row.node_id == node_id or _is_rival(row, original)),
+        *(row.node_id for row in rows if row.node_id == node_id or _is_conflicting(row, original)),
         *(node.id for node in records.find_unrecorded(view, name)),
     ]
     if node_ids:
@@ -97,7 +97,7 @@ def _check_name_free(
         yield f"Volume {name} has driver options, so it can't take a copy. Choose another name."
 
 
-def _is_rival(other: api.VolumeRecord, original: api.VolumeRecord) -> bool:
+def _is_conflicting(other: api.VolumeRecord, original: api.VolumeRecord) -> bool:
     """Return False if another node's volume is abandoned, or is the copy for another replica."""
     same_service = set(by_writing_service(other)) & set(by_writing_service(original))
     same_replica = any(slot for _, slot in set(by_writer(other)) & set(by_writer(original)))

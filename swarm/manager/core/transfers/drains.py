@@ -6,10 +6,10 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_involved_node
-from swarm.manager.core.transfers.obstacles import choose_destination
+from swarm.manager.core.transfers.preconditions import choose_destination
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import group_of, has_data_to_copy
-from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.locks import transfers_of
 from swarm.model.transfers import has_ended, is_backup
 from swarm.model.units import NS_PER_MINUTE
 

@@ -14,7 +14,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_discarding_node, by_mounted_volume
 from swarm.manager.core.volumes import anonymous, records
-from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.locks import find_transfers
 from swarm.model.messages import copy_with
 from swarm.model.transfers import find_result
 from swarm.model.units import NS_PER_HOUR

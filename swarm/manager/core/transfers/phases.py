@@ -14,12 +14,17 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.slot import current_task, tasks_of
 from swarm.manager.core.store import Draft, View, is_down
 from swarm.manager.core.transfers import copies, outcomes, steps
-from swarm.manager.core.transfers.common_pause import advance_gates
-from swarm.manager.core.transfers.obstacles import find_obstacle
-from swarm.manager.core.transfers.turns import choose_manager, needs_preparing, parts_of, waits_for
+from swarm.manager.core.transfers.common_pause import advance_barriers
+from swarm.manager.core.transfers.concurrency_limits import (
+    choose_manager,
+    needs_preparing,
+    parts_of,
+    waits_for,
+)
+from swarm.manager.core.transfers.preconditions import find_unmet_precondition
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import group_of
-from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.locks import transfers_of
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import slot_key_of
 from swarm.model.transfers import (
@@ -100,7 +105,7 @@ def _advance_backups(ctx: PassContext, parts: Sequence[api.Transfer]) -> int | N
         elif _may_leave_phase(draft, part):
             _finish_phase(ctx, part)
     if not any(map(draft.has_changed, parts)):
-        return advance_gates(ctx, parts)
+        return advance_barriers(ctx, parts)
     if parts[0].set_id and all(map(has_ended, everyone := parts_of(draft, parts[0].set_id))):
         outcomes.record_stack_backup(draft, everyone)
     return None
@@ -165,7 +170,9 @@ def _find_error(ctx: PassContext, transfer: api.Transfer) -> str:
     if transfer.cancelled:
         return "A user has cancelled it."
     view = ctx.draft
-    return find_obstacle(view, ctx.scheduler.nodes, transfer) or next(_failures(view, transfer), "")
+    return find_unmet_precondition(view, ctx.scheduler.nodes, transfer) or next(
+        _failures(view, transfer), ""
+    )
 
 
 def _results(view: View, transfer: api.Transfer) -> Iterator[tuple[str, api.StepResult]]:

@@ -26,7 +26,7 @@ from swarm.manager.core.volumes.groups import (
 from swarm.manager.core.volumes.policy import is_excluded, policy_of
 from swarm.model.services import settings
 from swarm.model.stacks.stacks import anonymous_volume_labels
-from swarm.model.transfers import find_result, gate_report_id, has_ended, is_copy
+from swarm.model.transfers import barrier_report_id, find_result, has_ended, is_copy
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import binds_folder
 
@@ -65,9 +65,9 @@ def collect_results(view: View, transfer: api.Transfer) -> list[api.StepResult] 
     return results if len(results) == len(awaited) else None
 
 
-def find_awaited(view: View, backup: api.Transfer) -> api.BackupGate:
+def find_awaited(view: View, backup: api.Transfer) -> api.BackupBarrier:
     """Return the stage that a backup's step waits for. Without a report, that is FIRST_PASS."""
-    key = gate_report_id(_step_id(backup, "back_up"))
+    key = barrier_report_id(_step_id(backup, "back_up"))
     return (find_result(view.node(backup.node_id), key) or api.StepResult()).awaited
 
 
@@ -210,7 +210,7 @@ class _Steps:
             check_all=self._is_damaged,
             part=transfer.backup.part if transfer.set_id else None,
             whole_set_id=self._statuses[0].whole_set_id,
-            gate=transfer.gate if transfer.HasField("gate") else None,
+            barrier=transfer.barrier if transfer.HasField("barrier") else None,
         )
 
     @property

@@ -152,10 +152,10 @@ def alias_of(view: View, name: str) -> str:
     alias = f"{service_name}{f'.{record.slot}' if record.slot > 1 else ''}:{record.target}"
     replica = api.Task(service_name=service_name, slot=record.slot, node_id=record.node_id)
     if owner is None:
-        rivals = find_in_slot(view, service_name, replica)
+        others = find_in_slot(view, service_name, replica)
     else:
-        rivals = _find_current(view, copy_with(replica, service_id=owner.id))
-    is_shared = any(row.target == record.target and row.name != name for row in rivals)
+        others = _find_current(view, copy_with(replica, service_id=owner.id))
+    is_shared = any(row.target == record.target and row.name != name for row in others)
     return f"{alias}@{short_volume_name(name)}" if is_shared else alias
 
 

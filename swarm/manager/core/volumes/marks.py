@@ -97,10 +97,10 @@ def is_disputed(record: api.VolumeRecord) -> bool:
 def describe_dispute(view: View, record: api.VolumeRecord) -> str:
     """Say why the data may be outdated, and how to decide. The text starts in lower case."""
     name = record.name
-    rivals = [records.node_name(view, name, i) for i in record.disputed_by if i != record.node_id]
+    others = [records.node_name(view, name, i) for i in record.disputed_by if i != record.node_id]
     news = "it was abandoned later, or copied into a volume that the service should now mount"
-    if rivals:
-        news = f"{join_names(rivals)} reports a newer copy"
+    if others:
+        news = f"{join_names(others)} reports a newer copy"
     return (
         f"{describe_data(view, name)} is on {records.node_name(view, name, record.node_id)} "
         f"in the cluster's restored state, but {news}. Say which node has the right data with "

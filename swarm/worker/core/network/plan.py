@@ -277,8 +277,8 @@ class _CountedFacts:
             _record_change(new, self.changes.added, opposite=self.changes.removed)
 
 
-def _choose_winner(rivals: dict[Fact, int]) -> Fact | None:
-    return max(rivals, key=repr) if len(rivals) > 1 else next(iter(rivals), None)
+def _choose_winner(candidates: dict[Fact, int]) -> Fact | None:
+    return max(candidates, key=repr) if len(candidates) > 1 else next(iter(candidates), None)
 
 
 def _record_change(fact: Fact, changed: set[Fact], *, opposite: set[Fact]) -> None:

@@ -32,7 +32,7 @@ from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.core.network.stored import StoredNetwork
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.task_messages import Connected
-from swarm.worker.runtime.port import TaskNetwork
+from swarm.worker.runtime.driver import TaskNetwork
 
 # After a task ends, the router drops new connections to it for this long. Otherwise clients would
 # get TCP resets until the task's interface is deleted, which can be slow on a busy node.

@@ -25,7 +25,7 @@ from swarm.worker.network.kernel.netlink import EXISTING, Netlink
 from swarm.worker.network.kernel.nftables import Table, has_nftables
 from swarm.worker.network.kernel.tunnels import TUNNELS, Tunnels, read_vxlan_setting
 from swarm.worker.network.kernel.wireguard import WireGuard
-from swarm.worker.runtime.port import TaskNetwork
+from swarm.worker.runtime.driver import TaskNetwork
 
 log = logging.getLogger(__name__)
 

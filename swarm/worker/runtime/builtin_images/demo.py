@@ -15,7 +15,7 @@ from pathlib import Path
 
 from swarm.model.images.reference import DEMO_NAME
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from swarm.worker.runtime.port import Images, RuntimeFailed
+from swarm.worker.runtime.driver import Images, RuntimeFailed
 
 DEMO_REFERENCE = "swarm/demo:latest"
 # The quickstart puts a busybox into the virtual environment if it may not install packages.

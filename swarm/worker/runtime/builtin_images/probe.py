@@ -11,7 +11,7 @@ from swarm import api
 from swarm.model.networks.networks import HOST, NONE
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, TaskRun
+from swarm.worker.runtime.driver import Images, Runtime, RuntimeFailed, TaskRun
 
 PROBE_REFERENCE = "swarm/probe:latest"
 LOAD_ADDRESS = 0x400000

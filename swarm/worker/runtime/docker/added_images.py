@@ -11,7 +11,7 @@ from pathlib import Path
 from aiodocker import Docker, DockerError
 
 from swarm.model.images.reference import short_name
-from swarm.worker.runtime.port import LocalImage
+from swarm.worker.runtime.driver import LocalImage
 
 _PULLED = "pulled"
 

@@ -15,8 +15,8 @@ from swarm.model.networks.networks import HOST
 from swarm.model.services import defaults
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import format_tmpfs_options, is_named_volume
+from swarm.worker.runtime.driver import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Identity, TaskRun
 from swarm.worker.runtime.oom_score import oom_score_of
-from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Identity, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
 # This label records which of a container's IP addresses receives traffic for published ports.

@@ -15,8 +15,8 @@ from swarm import api
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_from_header
 from swarm.worker.runtime.account_files import ACCOUNT_FILES, check_account_file
 from swarm.worker.runtime.docker.errors import engine_errors, raise_for_status
+from swarm.worker.runtime.driver import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
 from swarm.worker.runtime.monitored.contents import read_full_chunks, read_process_list
-from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
 
 
 @dataclass(frozen=True)

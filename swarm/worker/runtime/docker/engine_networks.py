@@ -18,7 +18,7 @@ from aiodocker import Docker, DockerError
 from aiodocker.networks import DockerNetwork
 
 from swarm import api
-from swarm.worker.runtime.port import CLUSTER_LABEL, TaskRun
+from swarm.worker.runtime.driver import CLUSTER_LABEL, TaskRun
 
 _LOCK_POLL_S = 0.02  # Docker takes about this long to create a container.
 

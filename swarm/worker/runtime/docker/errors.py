@@ -16,7 +16,7 @@ from swarm.worker.images.registry import (
     EngineCannotPull,
     explain_tls_failure,
 )
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 CONNECTION_STATUS = 900  # aiodocker reports this status when Docker is unreachable.
 

@@ -26,7 +26,7 @@ from swarm.worker.runtime.docker.added_images import AddedImages
 from swarm.worker.runtime.docker.loopback_registry import open_registry
 from swarm.worker.runtime.docker.podman import is_podman, ping_engine
 from swarm.worker.runtime.docker.space import BuildCache, image_parts, read_usage
-from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused, Storage
+from swarm.worker.runtime.driver import LocalImage, RuntimeFailed, RuntimeRefused, Storage
 
 # The reserved domain .invalid never resolves, so no registry can answer for these names.
 LOCAL_DOMAIN = "swarm.invalid"

@@ -11,8 +11,8 @@ from functools import lru_cache
 from typing import Any, Literal
 
 from swarm.worker.runtime.docker.errors import raise_for_status
+from swarm.worker.runtime.driver import LogLine, LogQuery
 from swarm.worker.runtime.line_joiner import LineJoiner
-from swarm.worker.runtime.port import LogLine, LogQuery
 
 _STAMP = re.compile(r"([\d-]{10}T[\d:]{8})(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
 # Docker splits long log lines into chunks of this size, which all share one timestamp.

@@ -16,8 +16,8 @@ from typing import Any
 from aiohttp import web
 
 from swarm.worker.core.network.facts import link_device, task_mac
+from swarm.worker.runtime.driver import RuntimeFailed, TaskLinks, TaskNetwork
 from swarm.worker.runtime.namespaces import TaskNamespaces, create_link
-from swarm.worker.runtime.port import RuntimeFailed, TaskLinks, TaskNetwork
 
 PLUGINS = Path("/run/docker/plugins")
 TASK_OPTION = "swarm.task"

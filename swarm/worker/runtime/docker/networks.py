@@ -22,8 +22,8 @@ from swarm.worker.runtime.docker.engine_networks import remove_if_unused
 from swarm.worker.runtime.docker.errors import engine_errors
 from swarm.worker.runtime.docker.network_driver import NetworkDriver, endpoint_config, listener_pid
 from swarm.worker.runtime.docker.podman import is_podman
+from swarm.worker.runtime.driver import Identity, RuntimeFailed, TaskLinks, TaskNetwork, TaskRun
 from swarm.worker.runtime.namespaces import TaskNamespaces
-from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork, TaskRun
 
 # Network cleanup has a timeout so that the agent can exit even if Docker hangs.
 CLOSE_TIMEOUT_S = 3.0

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from swarm.model.volumes import binds_folder, is_disk_file_system, is_folder, is_system_path
+from swarm.worker.runtime.driver import CLUSTER_LABEL, NODE_LABEL, Identity
 from swarm.worker.runtime.mounts import read_host_mounts
-from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, Identity
 
 _Json = Mapping[str, Any]
 

@@ -25,7 +25,7 @@ from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.images.reference import is_demo
 from swarm.model.volumes import clean_path, writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS, count_health_check
-from swarm.worker.runtime import port
+from swarm.worker.runtime import driver
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
@@ -63,7 +63,7 @@ REMOVAL_WAIT_S = 10.0
 HOLD_S = 10.0
 
 
-class DockerRuntime(port.Runtime):
+class DockerRuntime(driver.Runtime):
     """A runtime driver that talks to the Docker Engine over its socket.
 
     `host` is a path or URL. If it is empty, a standard socket is used. `scratch` is
@@ -73,11 +73,11 @@ class DockerRuntime(port.Runtime):
     """
 
     name = "docker"
-    capabilities = port.Capabilities(runs_containers=True, has_engine=True)
+    capabilities = driver.Capabilities(runs_containers=True, has_engine=True)
 
     def __init__(
         self,
-        identity: port.Identity,
+        identity: driver.Identity,
         host: str,
         scratch: Path,
         *,
@@ -97,7 +97,7 @@ class DockerRuntime(port.Runtime):
         self._subpaths = Subpaths(lambda: self._docker, identity, self._helper)
         self._lock_by_volume = WeakValueDictionary[str, asyncio.Lock]()
         self._container_ids: dict[str, str] = {}
-        self._started: dict[str, port.Started] = {}
+        self._started: dict[str, driver.Started] = {}
         # Maps a task ID to the start times of its latest health checks, which are already counted.
         self._counted_checks: dict[str, set[str]] = {}
         # For each task that hasn't started yet, records whether a client is expected to attach.
@@ -120,7 +120,7 @@ class DockerRuntime(port.Runtime):
         )
 
     @classmethod
-    def from_config(cls, config: port.RuntimeConfig) -> Self:
+    def from_config(cls, config: driver.RuntimeConfig) -> Self:
         scratch = config.state_dir / cls.name
         return cls(
             config.identity,
@@ -137,7 +137,7 @@ class DockerRuntime(port.Runtime):
             try:
                 self._client = Docker(url)
             except ValueError as error:
-                raise port.RuntimeFailed(f"{url}: {error}") from None
+                raise driver.RuntimeFailed(f"{url}: {error}") from None
             # Lift aiohttp's limit of 100 connections, because every running task holds one open.
             self._client.connector._limit = 0  # pyright: ignore  # noqa: SLF001 - no other way
         return self._client
@@ -178,18 +178,18 @@ class DockerRuntime(port.Runtime):
             async with engine_errors("reach Docker"):
                 version = await self._docker.version()
             if version.get("Platform", {}).get("Name") == PLATFORM_NAME:
-                raise port.RuntimeFailed("Docker's socket belongs to a swarmd, not to Docker")
+                raise driver.RuntimeFailed("Docker's socket belongs to a swarmd, not to Docker")
             task_id = f"probe-{self._identity.node_id}-{os.getpid()}"
             await run_probe(self, task_id, await ensure_probe_image(self.images, self._scratch))
-        except (port.RuntimeRefused, OSError) as error:
-            raise port.RuntimeFailed(str(error)) from None
+        except (driver.RuntimeRefused, OSError) as error:
+            raise driver.RuntimeFailed(str(error)) from None
         return f"{version.get('Version', '')} (API {version.get('ApiVersion')})"
 
-    async def use_router(self, links: port.TaskLinks) -> str:
+    async def use_router(self, links: driver.TaskLinks) -> str:
         async with engine_errors("connect Docker to the node's router"):
             return await self._networks.use_router(links, engine_url(self._host))
 
-    async def prepare(self, run: port.TaskRun) -> dict[str, str]:
+    async def prepare(self, run: driver.TaskRun) -> dict[str, str]:
         files = await finish_in_thread(self._files.write, run.task_id, run.files)
         image = run.container.image
         if is_demo(image):
@@ -207,12 +207,12 @@ class DockerRuntime(port.Runtime):
         except DockerError as error:
             raise _creation_error(error) from None
         except (aiohttp.ClientError, OSError) as error:
-            raise port.RuntimeFailed(
+            raise driver.RuntimeFailed(
                 f"cannot create a container: {describe_error(error)}"
             ) from None
 
     async def _ensure_created(
-        self, run: port.TaskRun, files: Sequence[MountedFile], image: str
+        self, run: driver.TaskRun, files: Sequence[MountedFile], image: str
     ) -> dict[str, str]:
         """Create or adopt the task's container, and return its volumes' paths by name.
 
@@ -239,7 +239,7 @@ class DockerRuntime(port.Runtime):
                 await self._networks.create_networks(run, config)
                 async with self._engine_networks.provide(run, config):
                     await self._create_container(run, config)
-            except (DockerError, port.RuntimeRefused, port.RuntimeFailed):
+            except (DockerError, driver.RuntimeRefused, driver.RuntimeFailed):
                 # Without a container, a restarted agent wouldn't know what to clean up.
                 if run.task_id not in self._container_ids:
                     await self._subpaths.release(run.task_id)
@@ -250,7 +250,7 @@ class DockerRuntime(port.Runtime):
         return volume_targets(mounts)
 
     async def _build_config(
-        self, run: port.TaskRun, files: Sequence[MountedFile], image: str
+        self, run: driver.TaskRun, files: Sequence[MountedFile], image: str
     ) -> dict[str, Any]:
         mounts = await self._subpaths.provide(run, image)
         mounts += await asyncio.to_thread(list_read_only_submounts, mounts)
@@ -274,12 +274,12 @@ class DockerRuntime(port.Runtime):
         async with self._loading_builtin:
             return (await ensure_probe_image(self.images, self._scratch)).image
 
-    async def _check_dev_null(self, run: port.TaskRun) -> None:
+    async def _check_dev_null(self, run: driver.TaskRun) -> None:
         """Refuse a container in which a volume could replace /dev/null with a link."""
         container_id = self._container_ids[run.task_id]
         try:
             await DockerContents(self._docker, container_id).check_dev_null()
-        except port.RuntimeFailed:
+        except driver.RuntimeFailed:
             # Docker 28 can fail to show any file if a mount's target has an absolute link. We then
             # don't know where the volumes are, so each must be harmless at /dev and at /.
             shown = await self._docker.containers.container(container_id).show()
@@ -295,7 +295,7 @@ class DockerRuntime(port.Runtime):
                 await DockerContents(self._docker, container_id).check_account_files()
                 self._checked_images.add(image_id)
 
-    async def _create_container(self, run: port.TaskRun, config: dict[str, Any]) -> None:
+    async def _create_container(self, run: driver.TaskRun, config: dict[str, Any]) -> None:
         try:
             container = await self._docker.containers.create(config, name=run.name)
         except DockerError as error:
@@ -310,23 +310,26 @@ class DockerRuntime(port.Runtime):
             self._default_log = (await container.show())["HostConfig"]["LogConfig"]
         await self._connect_container(run, container.id)
 
-    async def _connect_container(self, run: port.TaskRun, container_id: str) -> None:
+    async def _connect_container(self, run: driver.TaskRun, container_id: str) -> None:
         await self._networks.connect_container(run, container_id)
         await self._engine_networks.connect_container(run, container_id)
 
-    async def _adopt_container(self, run: port.TaskRun) -> None:
+    async def _adopt_container(self, run: driver.TaskRun) -> None:
         """Reuse the container that has the task's name. Fail if it isn't this task's."""
         found = await (await self._docker.containers.get(run.name)).show()
         labels: dict[str, str] = found["Config"].get("Labels") or {}
         ours = (self._identity.cluster_id, self._identity.node_id, run.task_id)
-        if tuple(map(labels.get, (port.CLUSTER_LABEL, port.NODE_LABEL, port.TASK_LABEL))) != ours:
-            raise port.RuntimeFailed(f'Another container already has the name "{run.name}".')
+        if (
+            tuple(map(labels.get, (driver.CLUSTER_LABEL, driver.NODE_LABEL, driver.TASK_LABEL)))
+            != ours
+        ):
+            raise driver.RuntimeFailed(f'Another container already has the name "{run.name}".')
         self._container_ids[run.task_id] = found["Id"]
         if found["State"]["Status"] == "created":
             await self._connect_container(run, found["Id"])
 
     @between_pauses
-    async def start(self, task_id: str) -> port.Started:
+    async def start(self, task_id: str) -> driver.Started:
         container = await self._get_container(task_id)
         attach_first = self._unstarted.pop(task_id, None)
         if attach_first is None:
@@ -345,7 +348,7 @@ class DockerRuntime(port.Runtime):
                 # The container may run despite the error, and its task is about to be replaced.
                 with suppress(DockerError, aiohttp.ClientError, OSError):
                     await container.kill()
-                raise port.RuntimeFailed(describe_error(error), exit_code) from None
+                raise driver.RuntimeFailed(describe_error(error), exit_code) from None
         else:
             found = await self._inspect(container)
         if found["HostConfig"].get("CgroupParent"):
@@ -386,7 +389,7 @@ class DockerRuntime(port.Runtime):
         if held is not None:
             await held.close()
 
-    async def attach(self, task_id: str) -> port.Attachment | None:
+    async def attach(self, task_id: str) -> driver.Attachment | None:
         held = self._held.pop(task_id, None)
         if held is not None:
             return held
@@ -403,7 +406,7 @@ class DockerRuntime(port.Runtime):
             unused.pop_all()
         return attachment
 
-    async def wait(self, task_id: str) -> port.Exit:
+    async def wait(self, task_id: str) -> driver.Exit:
         while True:
             try:
                 container = await self._get_container(task_id)
@@ -412,13 +415,15 @@ class DockerRuntime(port.Runtime):
                 if ended is not None:
                     return ended
                 if found["State"]["Status"] == "created":
-                    raise port.RuntimeFailed(f"Task {task_id} was not started.")
+                    raise driver.RuntimeFailed(f"Task {task_id} was not started.")
                 await container.wait()
             except DockerError as error:
                 if error.status == 404:
-                    return port.Exit(None, time.time_ns(), False, "somebody removed the container")
+                    return driver.Exit(
+                        None, time.time_ns(), False, "somebody removed the container"
+                    )
                 if error.status != CONNECTION_STATUS:
-                    raise port.RuntimeFailed(describe_error(error)) from None
+                    raise driver.RuntimeFailed(describe_error(error)) from None
                 await asyncio.sleep(RECONNECT_S)
             except (aiohttp.ClientError, OSError):
                 # Docker may be restarting while the container keeps running.
@@ -483,7 +488,7 @@ class DockerRuntime(port.Runtime):
         await self._release_held(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
 
-    async def logs(self, task_id: str, query: port.LogQuery) -> AsyncIterator[port.LogLine]:
+    async def logs(self, task_id: str, query: driver.LogQuery) -> AsyncIterator[driver.LogLine]:
         container = await self._get_container(task_id)
         found = await self._inspect(container)
         log = EngineLog(
@@ -494,8 +499,8 @@ class DockerRuntime(port.Runtime):
             async for line in log.read(query):
                 yield line
 
-    async def list(self) -> list[port.Found]:
-        found: list[port.Found] = []
+    async def list(self) -> list[driver.Found]:
+        found: list[driver.Found] = []
         async with engine_errors("list containers"):
             await self._networks.replace_dead_agent()
             for container in await self._list_containers([]):
@@ -527,9 +532,9 @@ class DockerRuntime(port.Runtime):
             raise PauseFailed("swarmd can pause tasks only if it reaches Docker by a Unix socket.")
         return path
 
-    async def health(self, task_id: str) -> AsyncIterator[port.Health]:
+    async def health(self, task_id: str) -> AsyncIterator[driver.Health]:
         container = await self._get_container(task_id)
-        last: port.HealthStatus | None = None
+        last: driver.HealthStatus | None = None
         events = ["health_status", "die", "destroy", "unpause"]
         if self._counts_checks:
             # Docker sends `health_status` only after a change, but `exec_die` after every check.
@@ -545,11 +550,14 @@ class DockerRuntime(port.Runtime):
                         self._count_new_checks(task_id, found)
                         health = state.parse_health(found)
                         if is_stale := state.is_unhealthy_from_pause(found, last):
-                            health = port.Health(last or state.health_before_pause(found))
+                            health = driver.Health(last or state.health_before_pause(found))
                         if health.status is not last:
                             last = health.status
                             yield health
-                        if health.status is port.HealthStatus.NONE or not found["State"]["Running"]:
+                        if (
+                            health.status is driver.HealthStatus.NONE
+                            or not found["State"]["Running"]
+                        ):
                             return
                         # Docker sends no event if the task now becomes unhealthy for real.
                         with suppress(TimeoutError):
@@ -569,21 +577,21 @@ class DockerRuntime(port.Runtime):
             count_health_check(results[start])
         self._counted_checks[task_id] = set(results)
 
-    async def stats(self, task_ids: Sequence[str]) -> dict[str, port.Stats]:
+    async def stats(self, task_ids: Sequence[str]) -> dict[str, driver.Stats]:
         # Reading the kernel's files is much faster than asking Docker about every container.
         measured = await asyncio.to_thread(self._read_kernel_stats, task_ids)
 
         async def ask(task_id: str) -> None:
-            with suppress(port.RuntimeFailed, port.RuntimeRefused):
+            with suppress(driver.RuntimeFailed, driver.RuntimeRefused):
                 if stats := await self._ask_for_stats(task_id):
                     measured[task_id] = stats
 
         await asyncio.gather(*map(ask, set(task_ids) - measured.keys()))
         return measured
 
-    def _read_kernel_stats(self, task_ids: Sequence[str]) -> dict[str, port.Stats]:
+    def _read_kernel_stats(self, task_ids: Sequence[str]) -> dict[str, driver.Stats]:
         """Return the usage of the tasks whose cgroups swarmd can see. This call may block."""
-        measured: dict[str, port.Stats] = {}
+        measured: dict[str, driver.Stats] = {}
         for task_id in task_ids:
             started = self._started.get(task_id)
             group = find_group(started.pid, started.container_id) if started else ""
@@ -591,7 +599,7 @@ class DockerRuntime(port.Runtime):
                 measured[task_id] = stats
         return measured
 
-    async def _ask_for_stats(self, task_id: str) -> port.Stats | None:
+    async def _ask_for_stats(self, task_id: str) -> driver.Stats | None:
         container = await self._get_container(task_id)
         params = {"stream": "0", "one-shot": "1"}
         async with (
@@ -601,8 +609,8 @@ class DockerRuntime(port.Runtime):
             await raise_for_status(response)
             return state.parse_stats(await response.json())
 
-    async def measure_tasks(self, task_ids: Sequence[str]) -> dict[str, port.TaskSpace]:
-        measured: dict[str, port.TaskSpace] = {}
+    async def measure_tasks(self, task_ids: Sequence[str]) -> dict[str, driver.TaskSpace]:
+        measured: dict[str, driver.TaskSpace] = {}
         async with engine_errors("measure the containers' files"):
             for task_id in task_ids:
                 try:
@@ -613,27 +621,27 @@ class DockerRuntime(port.Runtime):
                         raise
         return measured
 
-    async def measure_storage(self) -> port.Storage:
+    async def measure_storage(self) -> driver.Storage:
         return await self.images.measure_storage({v.name for v in await self.volumes.on_disk()})
 
     @between_pauses
-    async def exec(self, task_id: str, options: port.ExecOptions) -> port.ExecProcess:
+    async def exec(self, task_id: str, options: driver.ExecOptions) -> driver.ExecProcess:
         async with engine_errors(f"run a command in task {task_id}"):
             command = await self._create_exec(task_id, options)
             stream = command.start(detach=False)
             await stream.__aenter__()
         process = DockerExec(command, stream)
         if options.tty and all(options.size):
-            with suppress(port.RuntimeFailed):  # The command may already have exited.
+            with suppress(driver.RuntimeFailed):  # The command may already have exited.
                 await process.resize(*options.size)
         return process
 
     @between_pauses
-    async def exec_detached(self, task_id: str, options: port.ExecOptions) -> None:
+    async def exec_detached(self, task_id: str, options: driver.ExecOptions) -> None:
         async with engine_errors(f"run a command in task {task_id}"):
             await (await self._create_exec(task_id, options)).start(detach=True)
 
-    async def _create_exec(self, task_id: str, options: port.ExecOptions) -> Exec:
+    async def _create_exec(self, task_id: str, options: driver.ExecOptions) -> Exec:
         container = await self._get_container(task_id)
         return await container.exec(
             list(options.command),
@@ -644,13 +652,13 @@ class DockerRuntime(port.Runtime):
             workdir=options.working_dir or None,
         )
 
-    async def contents(self, task_id: str) -> port.Contents:
+    async def contents(self, task_id: str) -> driver.Contents:
         return DockerContents(self._docker, (await self._get_container(task_id)).id)
 
     async def purge(self) -> None:
         for volume in await self.volumes.list():
             # A container that the user has started in Docker may still use the volume.
-            with suppress(port.RuntimeRefused):
+            with suppress(driver.RuntimeRefused):
                 await self.volumes.remove(volume.name)
         await asyncio.to_thread(remove_tree, await self.volumes.find_spare_folder())
         async with engine_errors("remove the cluster's networks"):
@@ -684,14 +692,14 @@ class DockerRuntime(port.Runtime):
         async with engine_errors(f"find task {task_id}"):
             container = await self._find_container(task_id)
         if container is None:
-            raise port.RuntimeFailed(f"Task {task_id} has no container on this node.")
+            raise driver.RuntimeFailed(f"Task {task_id} has no container on this node.")
         return container
 
     async def _find_container(self, task_id: str) -> DockerContainer | None:
         known = self._container_ids.get(task_id)
         if known is not None:
             return self._docker.containers.container(known)
-        found = await self._list_containers([f"{port.TASK_LABEL}={task_id}"])
+        found = await self._list_containers([f"{driver.TASK_LABEL}={task_id}"])
         if not found:
             return None
         self._container_ids[task_id] = found[0].id
@@ -700,8 +708,8 @@ class DockerRuntime(port.Runtime):
     async def _list_containers(self, labels: list[str]) -> list[DockerContainer]:
         """Return the containers of this cluster and node that have all the given labels."""
         wanted = [
-            f"{port.CLUSTER_LABEL}={self._identity.cluster_id}",
-            f"{port.NODE_LABEL}={self._identity.node_id}",
+            f"{driver.CLUSTER_LABEL}={self._identity.cluster_id}",
+            f"{driver.NODE_LABEL}={self._identity.node_id}",
             *labels,
         ]
         return await self._docker.containers.list(all=True, filters=json.dumps({"label": wanted}))
@@ -722,14 +730,14 @@ def engine_url(host: str) -> str:
     for place in places:
         if Path(place).is_socket():
             return f"unix://{place}"
-    raise port.RuntimeFailed("Docker isn't running")
+    raise driver.RuntimeFailed("Docker isn't running")
 
 
-def _creation_error(error: DockerError) -> port.RuntimeRefused | port.RuntimeFailed:
+def _creation_error(error: DockerError) -> driver.RuntimeRefused | driver.RuntimeFailed:
     text = describe_error(error)
     if error.status in (400, 404):
         lower = text.lower()
         words = {"mount": "mounts", "bind": "mounts", "image": "image", "reference": "image"}
         field = next((name for word, name in words.items() if word in lower), "")
-        return port.RuntimeRefused(text, field)
-    return port.RuntimeFailed(f"cannot create a container: {text}")
+        return driver.RuntimeRefused(text, field)
+    return driver.RuntimeFailed(f"cannot create a container: {text}")

@@ -15,7 +15,7 @@ from aiodocker import Docker, DockerError
 from swarm.worker.runtime.docker.contents import request_engine
 from swarm.worker.runtime.docker.errors import raise_for_status
 from swarm.worker.runtime.docker.logs import unix_ns
-from swarm.worker.runtime.port import TaskSpace
+from swarm.worker.runtime.driver import TaskSpace
 
 Json = dict[str, Any]
 

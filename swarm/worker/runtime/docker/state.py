@@ -8,8 +8,7 @@ from typing import Any
 from swarm.model.networks.networks import HOST
 from swarm.worker.runtime.docker.container_config import ADDRESS_LABEL, PORTS_LABEL
 from swarm.worker.runtime.docker.logs import unix_ns
-from swarm.worker.runtime.monitored.healthcheck import DEFAULT_RETRIES
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     LOOPBACK,
     TASK_LABEL,
     ContainerState,
@@ -23,6 +22,7 @@ from swarm.worker.runtime.port import (
     Stats,
     Traffic,
 )
+from swarm.worker.runtime.monitored.healthcheck import DEFAULT_RETRIES
 
 OUTPUT_CHARACTERS_MAX = 4096
 # Podman reports "stopping" while it waits for a container to exit. Docker has no such state.

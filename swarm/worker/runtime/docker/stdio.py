@@ -12,7 +12,7 @@ from aiodocker.execs import Exec
 from aiodocker.stream import Stream
 
 from swarm.worker.runtime.docker.errors import engine_errors
-from swarm.worker.runtime.port import LogLine
+from swarm.worker.runtime.driver import LogLine
 
 STDERR = 2
 # When closing, wait at most this long to flush stdin, because the task may never read it.

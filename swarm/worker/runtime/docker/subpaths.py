@@ -23,9 +23,9 @@ from swarm.model.messages import copy_with
 from swarm.worker.runtime.docker.contents import DockerContents
 from swarm.worker.runtime.docker.podman import is_podman
 from swarm.worker.runtime.docker.volume_helper import VolumeHelper
+from swarm.worker.runtime.driver import Identity, PathNotFound, RuntimeRefused, TaskRun
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.oci.volume_mounts import LINK_LEADS_OUT, VolumeMounts, subpath_errors
-from swarm.worker.runtime.port import Identity, PathNotFound, RuntimeRefused, TaskRun
 
 _T = TypeVar("_T")
 _FIRST_API_WITH_SUBPATHS = (1, 45)

@@ -13,7 +13,7 @@ from swarm import api
 from swarm.model.messages import copy_with
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.contents import DockerContents
-from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, PathNotFound, TaskRun
+from swarm.worker.runtime.driver import CLUSTER_LABEL, Identity, PathNotFound, TaskRun
 
 
 @dataclass(frozen=True, slots=True)

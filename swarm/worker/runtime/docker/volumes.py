@@ -18,8 +18,8 @@ from swarm.worker.runtime.docker.errors import describe_error, engine_errors, ra
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.docker.outside_writers import is_outside, match_writers
 from swarm.worker.runtime.docker.podman import is_podman
+from swarm.worker.runtime.driver import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
 from swarm.worker.runtime.mounts import check_inherits_nothing, is_on_local_disk, volume_names
-from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import Volumes, node_volume
 
 

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from swarm.host.sockets.unix_path import short_path
+from swarm.worker.runtime.driver import LogLine, RuntimeFailed
 from swarm.worker.runtime.monitor import frames
-from swarm.worker.runtime.port import LogLine, RuntimeFailed
 
 # When closing, wait at most this long to flush stdin, because the task may never read it.
 _FLUSH_TIMEOUT_S = 1.0

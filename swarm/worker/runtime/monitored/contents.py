@@ -13,7 +13,7 @@ from typing import Any
 from swarm import api
 from swarm.model.limits import PROCESS_LIST_BYTES_MAX
 from swarm.worker.runtime import jail
-from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
+from swarm.worker.runtime.driver import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
 
 _CHUNK_BYTES = 1 << 20
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.worker.actions import count_health_check
-from swarm.worker.runtime.port import Exit, Health, HealthStatus, RuntimeFailed
+from swarm.worker.runtime.driver import Exit, Health, HealthStatus, RuntimeFailed
 
 DEFAULT_INTERVAL_NS = 30_000_000_000
 DEFAULT_TIMEOUT_NS = 30_000_000_000

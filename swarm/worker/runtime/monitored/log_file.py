@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from swarm.worker.runtime.port import LogLine, LogQuery
+from swarm.worker.runtime.driver import LogLine, LogQuery
 
 CHUNK_BYTES = 256 * 1024
 POLL_S = 0.1

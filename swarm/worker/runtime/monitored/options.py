@@ -9,8 +9,8 @@ from google.protobuf.json_format import MessageToDict
 from swarm import api
 from swarm.model.containers.signals import signal_number
 from swarm.model.services.defaults import LOG_BYTES_MAX, LOG_FILES_MAX
+from swarm.worker.runtime.driver import RuntimeRefused, TaskRun
 from swarm.worker.runtime.monitored import healthcheck
-from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 
 # These options of Docker's drivers only change how lines are labelled, buffered or stored.
 _IGNORED_LOG_OPTIONS = {

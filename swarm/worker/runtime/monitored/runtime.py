@@ -14,15 +14,7 @@ from google.protobuf.json_format import ParseDict
 
 from swarm import api
 from swarm.host.trees import remove_tree, tree_bytes
-from swarm.worker.runtime.monitored import healthcheck
-from swarm.worker.runtime.monitored.attachment import MonitorAttachment
-from swarm.worker.runtime.monitored.log_file import read_log
-from swarm.worker.runtime.monitored.options import stop_signal_number
-from swarm.worker.runtime.monitored.spawner import Spawner
-from swarm.worker.runtime.monitored.subprocess_exec import run_check
-from swarm.worker.runtime.monitored.task_dir import TaskDir, TaskProcess
-from swarm.worker.runtime.pauses import between_pauses
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     Attachment,
     ContainerState,
     ExecProcess,
@@ -37,6 +29,14 @@ from swarm.worker.runtime.port import (
     Stats,
     TaskSpace,
 )
+from swarm.worker.runtime.monitored import healthcheck
+from swarm.worker.runtime.monitored.attachment import MonitorAttachment
+from swarm.worker.runtime.monitored.log_file import read_log
+from swarm.worker.runtime.monitored.options import stop_signal_number
+from swarm.worker.runtime.monitored.spawner import Spawner
+from swarm.worker.runtime.monitored.subprocess_exec import run_check
+from swarm.worker.runtime.monitored.task_dir import TaskDir, TaskProcess
+from swarm.worker.runtime.pauses import between_pauses
 from swarm.worker.runtime.processes import is_alive, send_signal, wait_gone
 
 ADOPT_POLL_S = 0.02

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import swarm
 from swarm.host.background import cancel_and_wait
+from swarm.worker.runtime.driver import RuntimeFailed
 from swarm.worker.runtime.monitor.identity import start_time
-from swarm.worker.runtime.port import RuntimeFailed
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 
 # Allow several attempts, because the OOM killer may kill the spawner process repeatedly.

@@ -22,7 +22,7 @@ from tty import setraw
 from typing import Literal
 
 from swarm.host.background import cancel_and_wait
-from swarm.worker.runtime.port import ExecProcess, LogLine, RuntimeFailed
+from swarm.worker.runtime.driver import ExecProcess, LogLine, RuntimeFailed
 from swarm.worker.runtime.processes import process_tree
 
 READ_BYTES = 64 * 1024

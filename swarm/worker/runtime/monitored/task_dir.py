@@ -11,8 +11,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, cast
 
+from swarm.worker.runtime.driver import ContainerState, Exit
 from swarm.worker.runtime.monitor.identity import boot_id
-from swarm.worker.runtime.port import ContainerState, Exit
 from swarm.worker.runtime.processes import ProcessId, is_alive
 
 

@@ -16,6 +16,7 @@ from swarm import api
 from swarm.model.networks.networks import HOST_GATEWAY
 from swarm.model.volumes import clean_path
 from swarm.worker.runtime.builtin_images.demo import is_static
+from swarm.worker.runtime.driver import LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.measured import is_unified
 from swarm.worker.runtime.mounts import find_host_mount
 from swarm.worker.runtime.oci import cgroup, user
@@ -39,7 +40,6 @@ from swarm.worker.runtime.oci.rootfs import (
 from swarm.worker.runtime.oci.rootfs_store import RootfsStore
 from swarm.worker.runtime.oci.volume_folders import make_volume
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts, check_options
-from swarm.worker.runtime.port import LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")

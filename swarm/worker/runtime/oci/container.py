@@ -12,12 +12,12 @@ from typing import Any
 from swarm import api
 from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
 from swarm.model.volumes import format_tmpfs_options
+from swarm.worker.runtime.driver import RuntimeRefused, TaskRun, merge_env
 from swarm.worker.runtime.mounts import is_in_dev
 from swarm.worker.runtime.oci import seccomp
 from swarm.worker.runtime.oci.devices import DeviceEdits
 from swarm.worker.runtime.oci.user import ContainerUser
 from swarm.worker.runtime.oom_score import oom_score_of
-from swarm.worker.runtime.port import RuntimeRefused, TaskRun, merge_env
 
 DEFAULT_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 CPU_PERIOD_US = 100_000

@@ -18,7 +18,7 @@ from typing import Any
 
 from swarm import api
 from swarm.model.containers.devices import ALL_DEVICES, is_cdi_name
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 # If two files describe the same device, the file in the later folder wins.
 CDI_FOLDERS = (Path("/etc/cdi"), Path("/var/run/cdi"))

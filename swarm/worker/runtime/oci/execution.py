@@ -16,11 +16,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from swarm.worker.runtime.driver import ExecOptions, RuntimeFailed, merge_env
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec
 from swarm.worker.runtime.oci import user
 from swarm.worker.runtime.oci.container import user_config
 from swarm.worker.runtime.oci.rootfs import read_inside
-from swarm.worker.runtime.port import ExecOptions, RuntimeFailed, merge_env
 
 START_POLL_S = 0.01
 

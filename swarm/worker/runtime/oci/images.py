@@ -16,9 +16,9 @@ from swarm.images.layout import Descriptor, ImageDamaged, Layout, StoredImage, i
 from swarm.images.room import reserve_bytes
 from swarm.worker.images.archive import load_archive, name_loaded
 from swarm.worker.runtime import jail
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.monitor.identity import boot_id
 from swarm.worker.runtime.oci.rootfs import resolve_inside
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 # A layer's directory has this suffix while it is being unpacked.
 TEMP_SUFFIX = ".new"

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.model.networks.networks import HOST
+from swarm.worker.runtime.driver import LOOPBACK, Identity, TaskLinks, TaskRun
 from swarm.worker.runtime.namespaces import TaskNamespaces
 from swarm.worker.runtime.oci.container import capabilities_of
-from swarm.worker.runtime.port import LOOPBACK, Identity, TaskLinks, TaskRun
 
 
 @dataclass(frozen=True, slots=True)

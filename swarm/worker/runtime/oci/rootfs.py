@@ -14,8 +14,8 @@ from pathlib import Path
 from swarm.host.trees import tree_bytes
 from swarm.images.room import check_room
 from swarm.worker.runtime.account_files import ACCOUNT_FILES, check_account_file
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.mounts import read_host_mounts
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 OPTIONS_BYTES_MAX = 4095  # The options of mount(2) must fit into one memory page.
 MNT_DETACH = 2

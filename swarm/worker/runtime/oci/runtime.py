@@ -24,6 +24,25 @@ from swarm.model.volumes import writable_sources
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import ensure_probe_image, run_probe
+from swarm.worker.runtime.driver import (
+    LOOPBACK,
+    Capabilities,
+    Contents,
+    Endpoint,
+    ExecOptions,
+    ExecProcess,
+    Identity,
+    Port,
+    RuntimeConfig,
+    RuntimeFailed,
+    RuntimeRefused,
+    Started,
+    Stats,
+    Storage,
+    TaskLinks,
+    TaskRun,
+    TaskSpace,
+)
 from swarm.worker.runtime.measured import measure_container
 from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.monitored.contents import LocalContents
@@ -46,25 +65,6 @@ from swarm.worker.runtime.oci.rootfs_store import RootfsStore
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.pauses import Freezer, Pauses, between_pauses
-from swarm.worker.runtime.port import (
-    LOOPBACK,
-    Capabilities,
-    Contents,
-    Endpoint,
-    ExecOptions,
-    ExecProcess,
-    Identity,
-    Port,
-    RuntimeConfig,
-    RuntimeFailed,
-    RuntimeRefused,
-    Started,
-    Stats,
-    Storage,
-    TaskLinks,
-    TaskRun,
-    TaskSpace,
-)
 from swarm.worker.runtime.processes import is_alive
 from swarm.worker.runtime.task_files import TaskFiles
 

@@ -12,12 +12,12 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
+from swarm.worker.runtime.driver import RuntimeRefused
 from swarm.worker.runtime.oci.system_calls import (
     ALLOWED_BY_CAPABILITY,
     ALLOWED_BY_MACHINE,
     ALWAYS_ALLOWED,
 )
-from swarm.worker.runtime.port import RuntimeRefused
 
 # List the 32-bit architectures too, or seccomp would kill 32-bit programs.
 ARCHITECTURES: Mapping[str, Sequence[str]] = {

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 
 class ContainerUser(NamedTuple):

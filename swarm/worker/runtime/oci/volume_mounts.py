@@ -22,6 +22,7 @@ from weakref import WeakValueDictionary
 from swarm import api
 from swarm.model.volumes import binds_folder
 from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.driver import Identity, RuntimeRefused
 from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.oci.rootfs import (
@@ -33,7 +34,6 @@ from swarm.worker.runtime.oci.rootfs import (
     sync_file_system,
     unmount,
 )
-from swarm.worker.runtime.port import Identity, RuntimeRefused
 
 _MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
 # A volume contains this file while it is being filled with the image's files.

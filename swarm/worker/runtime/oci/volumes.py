@@ -20,10 +20,10 @@ from swarm.images.layout import replace_file
 from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.messages import copy_with
 from swarm.model.volumes import is_named_volume
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
 from swarm.worker.runtime.oci.rootfs import is_empty
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import Volumes, node_volume
 
 

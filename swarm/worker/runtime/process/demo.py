@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from swarm.model.containers.isolation import find_foreign_code
 from swarm.model.nodes.runtimes import DEMO_RUNTIME, needs_containers_message
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     Capabilities,
     Contents,
     ExecOptions,

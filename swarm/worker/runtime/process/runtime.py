@@ -31,14 +31,7 @@ from swarm.model.images.reference import is_demo
 from swarm.model.networks.networks import NONE
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.worker.runtime.builtin_images.probe import run_probe
-from swarm.worker.runtime.measured import measure_processes
-from swarm.worker.runtime.monitored.contents import LocalContents
-from swarm.worker.runtime.monitored.options import launch_options, run_options
-from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
-from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, start_detached
-from swarm.worker.runtime.monitored.task_dir import TaskDir
-from swarm.worker.runtime.oom_score import oom_score_of
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     Contents,
     Endpoint,
     ExecOptions,
@@ -54,6 +47,13 @@ from swarm.worker.runtime.port import (
     TaskRun,
     merge_env,
 )
+from swarm.worker.runtime.measured import measure_processes
+from swarm.worker.runtime.monitored.contents import LocalContents
+from swarm.worker.runtime.monitored.options import launch_options, run_options
+from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
+from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, start_detached
+from swarm.worker.runtime.monitored.task_dir import TaskDir
+from swarm.worker.runtime.oom_score import oom_score_of
 from swarm.worker.runtime.process import demo_server
 from swarm.worker.runtime.processes import ProcessId, process_tree
 from swarm.worker.runtime.task_files import TaskFiles

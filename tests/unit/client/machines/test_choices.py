@@ -195,7 +195,7 @@ def test_lost_manager_and_running_move_hold_up_an_upgrade() -> None:
         api.Transfer(kind=kind, phase=api.TRANSFER_PHASE_INSTALLING, volumes=["db"])
         for kind in (api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_MOVE)
     ]
-    manager, move = upgrades.find_obstacles(nodes, transfers)
+    manager, move = upgrades.find_unmet_preconditions(nodes, transfers)
     assert manager.startswith("b: This manager is down")
     assert move.startswith("The move of db hasn't ended")
 

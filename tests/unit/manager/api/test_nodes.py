@@ -30,7 +30,7 @@ class Leader:
         return api.GetNodeResponse(node=api.NodeView(manager=manager))
 
 
-async def _read(_patience_s: float) -> None:
+async def _read(_timeout_s: float) -> None:
     pass
 
 

@@ -32,7 +32,7 @@ from swarm.worker.api.usage import TaskNode, UsageNode
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.images.fetcher import TICKET
 from swarm.worker.images.node import NodeImages
-from swarm.worker.runtime.port import RuntimeFailed
+from swarm.worker.runtime.driver import RuntimeFailed
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.fakes.runtime import FakeRuntime
 

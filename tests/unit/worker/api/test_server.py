@@ -11,7 +11,7 @@ from swarm.security.tls import node_channel
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.server import AgentServer
 from swarm.worker.api.usage import TaskNode
-from swarm.worker.runtime.port import RuntimeFailed
+from swarm.worker.runtime.driver import RuntimeFailed
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.fakes.runtime import FakeRuntime
 

@@ -12,7 +12,7 @@ from swarm.api.v1.buildkit_pb2 import BuildkitPacket
 from swarm.host.background import cooperative_iter
 from swarm.images.context import CAPABILITIES
 from swarm.worker.builds.folders import Folders, unpack_context, write_folder
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 
 def member(name, kind=tarfile.REGTYPE, link="", content=b"", mode=0o666):

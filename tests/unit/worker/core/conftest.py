@@ -12,7 +12,7 @@ from swarm import api
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import Fact
 from swarm.worker.core.state_machine import AgentConfig, AgentCore
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     ContainerState,
     Endpoint,
     Exit,

@@ -7,7 +7,7 @@ import pytest
 from swarm import api
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.routes import RouteChanges
-from swarm.worker.runtime.port import ContainerState
+from swarm.worker.runtime.driver import ContainerState
 
 
 def restart(world):

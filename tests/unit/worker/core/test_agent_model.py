@@ -12,7 +12,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.core import effects, events
-from swarm.worker.runtime.port import ContainerState, HealthStatus
+from swarm.worker.runtime.driver import ContainerState, HealthStatus
 
 FAILURES = {
     effects.Prepare: lambda e: events.PrepareFailed(e.run.task_id, "failed"),

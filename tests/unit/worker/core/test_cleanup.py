@@ -4,7 +4,7 @@ from swarm import api
 from swarm.model.services.containers import new_container_spec
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.worker.core import cleanup, disk_items, effects, events
-from swarm.worker.runtime.port import LocalImage, TaskSpace
+from swarm.worker.runtime.driver import LocalImage, TaskSpace
 
 OLD, NEW = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 LARGE, SMALL = TaskSpace(cleanup.TASK_BYTES_MIN), TaskSpace(4096)

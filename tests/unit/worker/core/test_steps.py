@@ -23,7 +23,7 @@ def test_install_waits_for_the_receiver_to_end_and_for_the_disk() -> None:
     assert not steps.results
     assert not steps.start_steps([], is_saved=False)
     assert steps.start_steps([], is_saved=True) == [effects.RunStep(INSTALL)]
-    assert steps.held_volumes == {"data"}
+    assert steps.locked_volumes == {"data"}
 
 
 def test_files_of_a_withdrawn_transfer_stay_until_its_step_has_ended() -> None:
@@ -36,21 +36,25 @@ def test_files_of_a_withdrawn_transfer_stay_until_its_step_has_ended() -> None:
     assert steps.start_steps([], is_saved=True) == [effects.KeepTransferFiles([])]
 
 
-def test_backup_passes_each_gate_once_and_knows_its_own_pause() -> None:
+def test_backup_passes_each_barrier_once_and_knows_its_own_pause() -> None:
     steps, resume = Steps(), api.BACKUP_STAGE_RESUME
 
-    def open_gate(stage: api.BackupStage.ValueType, pause_id: str = "") -> list[effects.Effect]:
-        back_up = api.BackUpStep(gate=api.BackupGate(stage=stage, pause_id=pause_id))
+    def open_barrier(stage: api.BackupStage.ValueType, pause_id: str = "") -> list[effects.Effect]:
+        back_up = api.BackUpStep(barrier=api.BackupBarrier(stage=stage, pause_id=pause_id))
         assign(steps, api.VolumeStep(id="b", transfer_id="t", back_up=back_up))
         return steps.start_steps([], is_saved=True)
 
-    open_gate(api.BACKUP_STAGE_PAUSE)
+    open_barrier(api.BACKUP_STAGE_PAUSE)
     for known_id in ("own", "of an earlier agent"):
-        steps.record_wait("b", api.BackupGate(stage=resume, pause_id="own"))
-        assert [(one.step_id, one.awaited.pause_id) for one in steps.results] == [("b.gate", "own")]
-        assert not open_gate(api.BACKUP_STAGE_PAUSE)
-        assert open_gate(resume, known_id) == [effects.ContinueStep("b", resume, known_id == "own")]
-        assert not open_gate(api.BACKUP_STAGE_UPLOAD, known_id)
+        steps.record_wait("b", api.BackupBarrier(stage=resume, pause_id="own"))
+        assert [(one.step_id, one.awaited.pause_id) for one in steps.results] == [
+            ("b.barrier", "own")
+        ]
+        assert not open_barrier(api.BACKUP_STAGE_PAUSE)
+        assert open_barrier(resume, known_id) == [
+            effects.ContinueStep("b", resume, known_id == "own")
+        ]
+        assert not open_barrier(api.BACKUP_STAGE_UPLOAD, known_id)
 
     steps.end_step(api.StepResult(step_id="b"))
     assert [result.step_id for result in steps.results] == ["b"]
@@ -115,8 +119,8 @@ def test_step_runs_once_and_reports_until_it_is_withdrawn(world) -> None:
     step, result = api.VolumeStep(id="b", back_up={}), api.StepResult(step_id="b", error="timeout")
     send_steps(world, step)
     world.assign("unrelated")
-    world.give(events.StepWaits("b", api.BackupGate(stage=api.BACKUP_STAGE_PAUSE)))
-    assert [one.step_id for one in world.description().step_results] == ["b.gate"]
+    world.give(events.StepWaits("b", api.BackupBarrier(stage=api.BACKUP_STAGE_PAUSE)))
+    assert [one.step_id for one in world.description().step_results] == ["b.barrier"]
     world.give(events.StepEnded(result))
     send_steps(world, step)
     assert list(world.description().step_results) == [result]
@@ -126,7 +130,7 @@ def test_step_runs_once_and_reports_until_it_is_withdrawn(world) -> None:
 
 
 def test_backup_without_a_pause_is_not_paused_together(world) -> None:
-    gate = api.BackupGate(stage=api.BACKUP_STAGE_RESUME)
-    send_steps(world, api.VolumeStep(id="b", back_up={"gate": gate}))
-    world.give(events.StepWaits("b", gate))
+    barrier = api.BackupBarrier(stage=api.BACKUP_STAGE_RESUME)
+    send_steps(world, api.VolumeStep(id="b", back_up={"barrier": barrier}))
+    world.give(events.StepWaits("b", barrier))
     assert not world.of(effects.ContinueStep)[0].is_together

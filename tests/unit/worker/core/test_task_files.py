@@ -7,7 +7,7 @@ import pytest
 from swarm import api
 from swarm.worker.core import effects
 from swarm.worker.core.secrets_configs import GOLANG, Dependencies, task_files
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 
 DATA = b"the secret's bytes"
 VALUES = {"Service": {"Name": "web", "Labels": {"a": "b"}}, "Task": {"Slot": "3"}}

@@ -12,7 +12,7 @@ from swarm.worker.core.run import (
     published_ports,
     task_run,
 )
-from swarm.worker.runtime.port import Port, RuntimeRefused
+from swarm.worker.runtime.driver import Port, RuntimeRefused
 
 NODE = NodeFacts("node1", "host1", "x86_64", "linux")
 NAMED_VOLUME = {"type": api.MOUNT_TYPE_VOLUME, "source": "data", "target": "/data"}

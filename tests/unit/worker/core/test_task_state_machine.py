@@ -8,7 +8,7 @@ from swarm import api
 from swarm.model.limits import VOLUME_TARGET_MAX
 from swarm.model.services.containers import new_container_spec
 from swarm.worker.core import effects, events
-from swarm.worker.runtime.port import HealthStatus, Started
+from swarm.worker.runtime.driver import HealthStatus, Started
 
 
 def published(**fields):

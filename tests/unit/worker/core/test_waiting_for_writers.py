@@ -34,17 +34,17 @@ def list_started(world) -> list[str]:
 
 
 def test_task_waits_for_a_writer_that_the_managers_forgot(world):
-    assign(world, "companion")
+    assign(world, "colocated")
     world.held = {effects.Stop}
     world.withdraw("old")
     assign(world, "new")
     assign(world, "cancelled")
     assign(world, "sharing", shares=True)
     assign(world, "unrelated", "other")
-    assert list_started(world) == ["old", "companion", "sharing", "unrelated"]
+    assert list_started(world) == ["old", "colocated", "sharing", "unrelated"]
     world.want("cancelled", api.TASK_STATE_SHUTDOWN)
     world.release(effects.Stop)
-    assert list_started(world) == ["companion", "new", "sharing", "unrelated"]
+    assert list_started(world) == ["colocated", "new", "sharing", "unrelated"]
 
 
 def test_cancelled_tasks_leave_room_for_other_starts(world):
@@ -59,14 +59,14 @@ def test_cancelled_tasks_leave_room_for_other_starts(world):
 
 
 def test_running_task_is_adopted_while_a_writer_stops(world):
-    assign(world, "companion")
+    assign(world, "colocated")
     world.held = {effects.Stop}
     world.want("old", api.TASK_STATE_SHUTDOWN)
     world.pass_time(1)
     world.crash()
     world.start()
     world.pass_time(1)
-    assert world.core.tasks["companion"].running
+    assert world.core.tasks["colocated"].running
 
 
 @pytest.mark.parametrize("shares", [True, False])

@@ -22,7 +22,7 @@ from swarm.worker.api.image_peers import piece_to_send
 from swarm.worker.images.archive import load_archive, name_loaded, save_archives
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused
 from tests.support.waiting import WAIT_S
 
 ENTRIES = [Entry("etc"), Entry("etc/x", b"content", mode=0o644)]

@@ -36,7 +36,7 @@ from swarm.worker.api.server import AgentServer
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.port import RuntimeFailed
+from swarm.worker.runtime.driver import RuntimeFailed
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S

@@ -11,7 +11,7 @@ import pytest
 from swarm.images.insecure import InsecureRegistries
 from swarm.worker.images import registry
 from swarm.worker.images.registry import pull, pull_error
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
 

@@ -23,7 +23,7 @@ from swarm.worker.network import ports, proxy, proxy_process, task_ports
 from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.proxy_commands import Flush
 from swarm.worker.network.task_ports import READY
-from swarm.worker.runtime.port import Endpoint, Port
+from swarm.worker.runtime.driver import Endpoint, Port
 from tests.support.agent.inline_proxy import InlineProxy
 from tests.support.agent.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S

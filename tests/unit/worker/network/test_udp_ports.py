@@ -15,7 +15,7 @@ from swarm.worker.network import ports
 from swarm.worker.network.port_holder import holder_of
 from swarm.worker.network.ports import PortError
 from swarm.worker.network.task_ports import READY
-from swarm.worker.runtime.port import Endpoint, Port
+from swarm.worker.runtime.driver import Endpoint, Port
 from tests.support.agent import udp
 from tests.support.agent.udp import ANY, LOOPBACK, TARGET, Node, free_port, published
 

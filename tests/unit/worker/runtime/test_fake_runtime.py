@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     ContainerState,
     HealthStatus,
     LogLine,

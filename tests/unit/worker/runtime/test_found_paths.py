@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from swarm.model.docker.mounts import parse_volume
+from swarm.worker.runtime.driver import RuntimeRefused
 from swarm.worker.runtime.mounts import check_bind_sources
-from swarm.worker.runtime.port import RuntimeRefused
 from tests.support.agent.runtimes import make_run
 
 

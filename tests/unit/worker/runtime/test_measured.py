@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm.worker.runtime import measured
-from swarm.worker.runtime.port import Stats
+from swarm.worker.runtime.driver import Stats
 
 V1 = {
     "cpuacct/c/cpuacct.usage": "7000000\n",

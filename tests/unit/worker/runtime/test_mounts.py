@@ -8,8 +8,8 @@ import pytest
 
 from swarm import api
 from swarm.worker.core.run import task_labels
+from swarm.worker.runtime.driver import RuntimeRefused, TaskFile, TaskRun
 from swarm.worker.runtime.mounts import container_mounts, volume_names
-from swarm.worker.runtime.port import RuntimeRefused, TaskFile, TaskRun
 from swarm.worker.runtime.volumes import node_volume
 from tests.support.agent.runtimes import make_run
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarm.worker.runtime import select
-from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import describe_unseen_volumes, find_kept_runtime, remember_runtime
 
 

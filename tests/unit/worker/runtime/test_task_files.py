@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.runtime.port import RuntimeRefused, TaskFile
+from swarm.worker.runtime.driver import RuntimeRefused, TaskFile
 from swarm.worker.runtime.task_files import TaskFiles
 
 _NOBODY = 65534

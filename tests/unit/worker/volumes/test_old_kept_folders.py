@@ -8,7 +8,7 @@ from swarm.host.trees import tree_bytes
 from swarm.manager.core.alerts.problems import problems_of_node
 from swarm.manager.core.store import Store
 from swarm.model.units import NS_PER_HOUR
-from swarm.worker.runtime.port import Identity
+from swarm.worker.runtime.driver import Identity
 from swarm.worker.volumes.folders import Folders
 
 

@@ -28,7 +28,7 @@ from swarm.manager.core.requests.rights.transactions import (
     check_image_name,
     check_repository,
     describe_row,
-    require_no_excess,
+    require_no_violation,
 )
 from swarm.manager.core.store import StoreObject, View, noun_of
 from swarm.manager.core.store.image_names import is_own, without_address
@@ -240,7 +240,7 @@ def _pin_references(view: View, request: Message) -> None:
 def _check_entry(view: View, user: api.User, row: api.Service | api.Task, action: str) -> None:
     """Raise Refused if a process in this container would have more rights than the user."""
     service_id = row.service_id if isinstance(row, api.Task) else row.id
-    require_no_excess(view, user, view.spec(service_id, row.revision), action)
+    require_no_violation(view, user, view.spec(service_id, row.revision), action)
     node = view.node(row.node_id) if isinstance(row, api.Task) else None
     if node is not None and confines_nothing(node) and not user.spec.host_access:
         remedy = f"Use a node with containers, or {ask_for(user, '--host-access')}"

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
-from swarm.manager.core.requests.rights.refusals import REMOVE_IT, Excess, ask_for
+from swarm.manager.core.requests.rights.refusals import REMOVE_IT, Violation, ask_for
 from swarm.manager.core.store.kinds import by_granted_domain
 from swarm.model.stacks.stacks import owns_stack
 from swarm.model.traefik.domains import is_domain
@@ -60,9 +60,9 @@ _CHARACTERS_MAX = 64 << 10
 _MATCHES_MAX = 1000
 
 
-def find_proxy_excess(
+def find_proxy_violation(
     routes: ProxyRoutes, user: api.User, rows: list[api.ServiceRevision]
-) -> Excess | None:
+) -> Violation | None:
     """Return the first proxy label in new revisions that the user may not write, or None."""
     characters = matches = 0
     for row in rows:
@@ -74,10 +74,10 @@ def find_proxy_excess(
             characters += len(repr(definition))
             matches += len(definition.matches)
             if characters > _CHARACTERS_MAX or matches > _MATCHES_MAX:
-                return Excess("add so many proxy labels at once", "Add them in several steps.")
-            if excess := next(check.check_definition(definition), None):
-                action = f"{excess.action} in service {row.spec.annotations.name}"
-                return Excess(action, excess.remedy)
+                return Violation("add so many proxy labels at once", "Add them in several steps.")
+            if violation := next(check.check_definition(definition), None):
+                action = f"{violation.action} in service {row.spec.annotations.name}"
+                return Violation(action, violation.remedy)
     return None
 
 
@@ -91,27 +91,27 @@ class _Check:
         self._kept_names = {(one.kind, one.name) for one in kept}
         self._kept_references = {used for one in kept for used in one.references}
 
-    def check_definition(self, definition: Definition) -> Iterator[Excess]:
+    def check_definition(self, definition: Definition) -> Iterator[Violation]:
         kind, name = definition.kind, definition.name
         if kind not in _ALLOWED_BY_KIND:
-            yield Excess(f"set the proxy's {definition}", REMOVE_IT)
+            yield Violation(f"set the proxy's {definition}", REMOVE_IT)
             return
         if len(definition.options) < len(definition.written):
-            yield Excess(f"spell an option of the {definition} in two ways", "Remove one label.")
+            yield Violation(f"spell an option of the {definition} in two ways", "Remove one label.")
         for option, value in definition.options.items():
             flags = re.VERBOSE | re.DOTALL | re.ASCII
             if not re.fullmatch(_ALLOWED_BY_KIND[kind], f"{option}={value}", flags):
-                yield Excess(f"give the Traefik {definition} this {option[:100]}", REMOVE_IT)
+                yield Violation(f"give the Traefik {definition} this {option[:100]}", REMOVE_IT)
             has_pattern = "regex" in (value.lower() if option == "rule" else option)
             if has_pattern and _COSTLY_PATTERN.match(value):
-                yield Excess(
+                yield Violation(
                     f"give the Traefik {definition} such a costly regular expression",
                     r"Use fewer than 300 characters and 10 $, and neither {N} nor \p.",
                 )
         if kind == ROUTER and not definition.written:
-            yield Excess("enable Traefik without a router", "Add one for your domain.")
+            yield Violation("enable Traefik without a router", "Add one for your domain.")
         if any(match.host == ANY_HOST for match in definition.matches):
-            yield Excess(
+            yield Violation(
                 f"set the Traefik {definition} without a plain rule for a domain",
                 "Write its rule as Host(`DOMAIN`), and add other conditions with &&.",
             )
@@ -119,19 +119,19 @@ class _Check:
             yield from self._check_domain(host)
         if not self._is_own_name(kind, name):
             remedy = f"Give it a name such as {self._prefix} or {self._prefix}_NAME."
-            yield Excess(f"define the Traefik {definition}", remedy)
+            yield Violation(f"define the Traefik {definition}", remedy)
         for used in definition.references:
             yield from self._check_reference(used)
 
-    def _check_domain(self, host: str) -> Iterator[Excess]:
+    def _check_domain(self, host: str) -> Iterator[Violation]:
         action = f"use the domain {host[:260]}"
         if host in self._kept_hosts and not host.startswith(ANY_HOST):
             return
         if not is_domain(host):
-            yield Excess(action, "Use a full domain name without wildcards or patterns.")
+            yield Violation(action, "Use a full domain name without wildcards or patterns.")
         elif not self._is_granted(host):
             remedy = f"Use one of your domains, or {ask_for(self._user, f'--domain-add {host}')}"
-            yield Excess(action, remedy)
+            yield Violation(action, remedy)
 
     def _is_granted(self, domain: str) -> bool:
         """Return True if nobody has a narrower claim to the domain than the user has."""
@@ -139,8 +139,8 @@ class _Check:
         wildcards = (".".join([ANY_HOST, *parts[start:]]) for start in range(1, len(parts) + 1))
         for pattern in (domain, *wildcards):
             # A router for any host is a fallback, and owns no domain.
-            rivals = self._routes.find_rivals(self._row, pattern)
-            if pattern not in (domain, ANY_HOST) and any(rivals):
+            conflicting = self._routes.find_conflicts(self._row, pattern)
+            if pattern not in (domain, ANY_HOST) and any(conflicting):
                 return False
             if pattern in self._user.spec.domains:
                 return True
@@ -149,13 +149,13 @@ class _Check:
                 return False
         return False
 
-    def _check_reference(self, used: Definition) -> Iterator[Excess]:
+    def _check_reference(self, used: Definition) -> Iterator[Violation]:
         """Refuse other stacks' definitions, which may add a password or rely on a login."""
         if used in self._kept_references or re.fullmatch(_SHARED_BY_KIND[used.kind], used.name):
             return
         if not self._is_own_name(used.kind, used.name):
             remedy = "Define your own. An admin can share a middleware by naming it traefik-NAME."
-            yield Excess(f"use the Traefik {used}", remedy)
+            yield Violation(f"use the Traefik {used}", remedy)
 
     def _is_own_name(self, kind: str, name: str) -> bool:
         # The name shop-old_web belongs to the stack shop-old, and not to shop.

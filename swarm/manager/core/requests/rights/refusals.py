@@ -10,7 +10,7 @@ ASK_ADMIN = "Ask an admin to do it."
 REMOVE_IT = "Remove it, or ask an admin to deploy this."
 
 
-class Excess(NamedTuple):
+class Violation(NamedTuple):
     """Something that a user may not do. `action` continues the words "User anna may not"."""
 
     action: str
@@ -32,13 +32,13 @@ def require_stack(user: api.User, stack: str, action: str) -> None:
         raise refuse(user, *describe_foreign(user, stack, action))
 
 
-def describe_foreign(user: api.User, stack: str, action: str) -> Excess:
+def describe_foreign(user: api.User, stack: str, action: str) -> Violation:
     if not action.endswith(f" stack {stack}"):
         action += f", which belongs to {f'stack {stack}' if stack else 'no stack'}"
     if not user.spec.stacks:
-        return Excess(action, "Ask an admin for the stack.")
+        return Violation(action, "Ask an admin for the stack.")
     own = ", ".join(user.spec.stacks)
-    return Excess(action, f"Use one of your stacks ({own}), or ask an admin.")
+    return Violation(action, f"Use one of your stacks ({own}), or ask an admin.")
 
 
 def refuse_name(user: api.User, subject: str, *, is_service: bool) -> Refused:

@@ -13,7 +13,12 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.controlapi.ownership import stack_of_row, stack_of_service_name
-from swarm.manager.core.requests.rights.refusals import REMOVE_IT, Excess, ask_for, describe_foreign
+from swarm.manager.core.requests.rights.refusals import (
+    REMOVE_IT,
+    Violation,
+    ask_for,
+    describe_foreign,
+)
 from swarm.manager.core.store import StoreObject, View
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import certificate_configs
@@ -66,45 +71,45 @@ class Subject:
         row = self.view.get(row_type, key) or self.created.get(key)
         return stack_of_row(self.view, row) if isinstance(row, row_type) else ""
 
-    def check_stack(self, stack: str, what: str) -> Iterator[Excess]:
+    def check_stack(self, stack: str, what: str) -> Iterator[Violation]:
         if not owns_stack(self.user, stack):
             yield describe_foreign(self.user, stack, f"give {self.name} the {what}")
 
-    def check_host_access(self, action: str, instead: str = "Remove it") -> Iterator[Excess]:
+    def check_host_access(self, action: str, instead: str = "Remove it") -> Iterator[Violation]:
         if not self.user.spec.host_access:
             remedy = f"{instead}, or {ask_for(self.user, '--host-access')}"
-            yield Excess(f"{action} in {self.name}", remedy)
+            yield Violation(f"{action} in {self.name}", remedy)
 
 
-def find_excess(subject: Subject, message: Message) -> Excess | None:
+def find_violation(subject: Subject, message: Message) -> Violation | None:
     """Return the first setting in a spec that the user may not write, or None."""
     listed = FIELDS.get(type(message), _Fields())
-    if listed.rule and (excess := next(listed.rule(subject, message), None)):
-        return excess
+    if listed.rule and (violation := next(listed.rule(subject, message), None)):
+        return violation
     for descriptor, value in message.ListFields():
         if descriptor.name not in _NAMES_BY_TYPE.get(type(message), ()):
-            return Excess(f"set {descriptor.name} in {subject.name}", REMOVE_IT)
+            return Violation(f"set {descriptor.name} in {subject.name}", REMOVE_IT)
         if descriptor.message_type is not None:
             # A map yields its keys, which aren't messages.
             for part in value if descriptor.is_repeated else (value,):
-                if isinstance(part, Message) and (excess := find_excess(subject, part)):
-                    return excess
+                if isinstance(part, Message) and (violation := find_violation(subject, part)):
+                    return violation
     return None
 
 
-def _check_labels(subject: Subject, labels: Mapping[str, str]) -> Iterator[Excess]:
+def _check_labels(subject: Subject, labels: Mapping[str, str]) -> Iterator[Violation]:
     for key in sorted(labels):
         if key.startswith(_RESERVED_LABELS):
-            yield Excess(f"set the label {key} in {subject.name}", REMOVE_IT)
+            yield Violation(f"set the label {key} in {subject.name}", REMOVE_IT)
         elif key in (STACK_LABEL, PROJECT_LABEL):
             yield from subject.check_stack(labels[key], f"label {key}")
 
 
-def _check_annotations(subject: Subject, annotations: api.Annotations) -> Iterator[Excess]:
+def _check_annotations(subject: Subject, annotations: api.Annotations) -> Iterator[Violation]:
     return _check_labels(subject, annotations.labels)
 
 
-def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Excess]:
+def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Violation]:
     user = subject.user
     for network in spec.task.networks:
         stack = subject.stack_of_id(api.Network, network.network_id)
@@ -114,7 +119,7 @@ def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Excess]:
             yield from _check_shared_network(subject, network, spec.annotations.name)
     if not spec.task.networks and not user.spec.host_access:
         # A task without a network can reach all such tasks on its node.
-        yield Excess(
+        yield Violation(
             f"run {subject.name} without a network",
             "Give it a network of your stack with --network, or the network none.",
         )
@@ -122,26 +127,26 @@ def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Excess]:
 
 def _check_shared_network(
     subject: Subject, network: api.NetworkReference, service_name: str
-) -> Iterator[Excess]:
+) -> Iterator[Violation]:
     name = network.network_name
     if name not in subject.user.spec.networks:
         remedy = f"Use your own network, or {ask_for(subject.user, f'--network-add {name}')}"
-        yield Excess(f"connect {subject.name} to the network {name}", remedy)
+        yield Violation(f"connect {subject.name} to the network {name}", remedy)
     if network.fixed_address:
-        yield Excess(
+        yield Violation(
             f"give {subject.name} a fixed address on the shared network {name}",
             "Leave the address out.",
         )
     own_names = (service_name, short_name(stack_of_name(service_name), service_name))
     for alias in network.aliases:
         if alias not in own_names or "." in alias:
-            yield Excess(
+            yield Violation(
                 f"give {subject.name} the alias {alias} on the shared network {name}",
                 f"Remove the alias, and use the name {service_name}.",
             )
 
 
-def _check_container(subject: Subject, container: api.ContainerSpec) -> Iterator[Excess]:
+def _check_container(subject: Subject, container: api.ContainerSpec) -> Iterator[Violation]:
     yield from _check_labels(subject, container.labels)
     is_used_by_setting = {
         "privileged mode": container.privileged,
@@ -162,25 +167,25 @@ def _check_container(subject: Subject, container: api.ContainerSpec) -> Iterator
             yield from subject.check_host_access(f"set the sysctl {name}")
 
 
-def _check_privileges(subject: Subject, privileges: api.Privileges) -> Iterator[Excess]:
+def _check_privileges(subject: Subject, privileges: api.Privileges) -> Iterator[Violation]:
     for option in format_security_options(privileges):
         if (name := option.partition("=")[0]) != "no-new-privileges":
             yield from subject.check_host_access(f"set the security option {name}")
 
 
-def _check_ulimit(subject: Subject, ulimit: api.Ulimit) -> Iterator[Excess]:
+def _check_ulimit(subject: Subject, ulimit: api.Ulimit) -> Iterator[Violation]:
     if ulimit.name.lower().endswith(_PRIORITY_ULIMITS):
         yield from subject.check_host_access(f"set the ulimit {ulimit.name}")
 
 
-def _check_log_driver(subject: Subject, driver: api.LogDriver) -> Iterator[Excess]:
+def _check_log_driver(subject: Subject, driver: api.LogDriver) -> Iterator[Violation]:
     if driver.name not in _LOG_DRIVERS:
         yield from subject.check_host_access(f"use the log driver {driver.name}", "Use json-file")
     for name in sorted(set(driver.options).difference(_LOG_OPTIONS)):
         yield from subject.check_host_access(f"set the log option {name}")
 
 
-def _check_mount(subject: Subject, mount: api.Mount) -> Iterator[Excess]:
+def _check_mount(subject: Subject, mount: api.Mount) -> Iterator[Violation]:
     yield from _check_labels(subject, mount.volume_labels)
     if mount.type not in (api.MOUNT_TYPE_VOLUME, api.MOUNT_TYPE_TMPFS):
         action = f"mount the node's folder {mount.source}"
@@ -200,43 +205,43 @@ def _check_mount(subject: Subject, mount: api.Mount) -> Iterator[Excess]:
         )
 
 
-def _check_secret(subject: Subject, secret: api.SecretReference) -> Iterator[Excess]:
+def _check_secret(subject: Subject, secret: api.SecretReference) -> Iterator[Violation]:
     stack = subject.stack_of_id(api.Secret, secret.secret_id)
     return subject.check_stack(stack, f"secret {secret.secret_name}")
 
 
-def _check_config(subject: Subject, config: api.ConfigReference) -> Iterator[Excess]:
+def _check_config(subject: Subject, config: api.ConfigReference) -> Iterator[Violation]:
     stack = subject.stack_of_id(api.Config, config.config_id)
     return subject.check_stack(stack, f"config {config.config_name}")
 
 
-def _check_dependency(subject: Subject, dependency: api.ServiceDependency) -> Iterator[Excess]:
+def _check_dependency(subject: Subject, dependency: api.ServiceDependency) -> Iterator[Violation]:
     # A service isn't restarted while another one waits for it to complete.
     name = dependency.service_name
     return subject.check_stack(stack_of_service_name(subject.view, name), f"dependency {name}")
 
 
-def _check_port(subject: Subject, port: api.PortConfig) -> Iterator[Excess]:
+def _check_port(subject: Subject, port: api.PortConfig) -> Iterator[Violation]:
     number, user = port.published_port, subject.user
     if number and not any(ports.first <= number <= ports.last for ports in user.spec.ports):
-        yield Excess(
+        yield Violation(
             f"publish the port {number} in {subject.name}",
             f"Let the cluster choose a port, or {ask_for(user, f'--publish-add {number}')}",
         )
 
 
-def _check_network(subject: Subject, spec: api.NetworkSpec) -> Iterator[Excess]:
+def _check_network(subject: Subject, spec: api.NetworkSpec) -> Iterator[Violation]:
     if spec.ingress:
-        yield Excess(f"make {subject.name} the ingress network", REMOVE_IT)
+        yield Violation(f"make {subject.name} the ingress network", REMOVE_IT)
     if spec.subnet:
         # A subnet hides the outside hosts with the same addresses from all tasks.
-        yield Excess(
+        yield Violation(
             f"choose the subnet of {subject.name}",
             "Leave it out, or ask an admin to create the network.",
         )
 
 
-def _check_volume(subject: Subject, volume: api.Volume) -> Iterator[Excess]:
+def _check_volume(subject: Subject, volume: api.Volume) -> Iterator[Violation]:
     yield from _check_labels(subject, volume.labels)
     if volume.options:
         yield from subject.check_host_access("store options", "Ask an admin to create it")
@@ -250,7 +255,7 @@ class _Fields(NamedTuple):
 
     free: str = ""
     ruled: str = ""
-    rule: Callable[[Subject, Any], Iterator[Excess]] | None = None
+    rule: Callable[[Subject, Any], Iterator[Violation]] | None = None
 
 
 FIELDS: Mapping[type[Message], _Fields] = {

@@ -17,7 +17,7 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_volume,
 )
 from swarm.manager.core.requests.rights.callers import is_admin
-from swarm.manager.core.requests.rights.proxy_labels import find_proxy_excess
+from swarm.manager.core.requests.rights.proxy_labels import find_proxy_violation
 from swarm.manager.core.requests.rights.refusals import (
     ask_for,
     example_stack,
@@ -25,7 +25,7 @@ from swarm.manager.core.requests.rights.refusals import (
     refuse_name,
     require_stack,
 )
-from swarm.manager.core.requests.rights.specs import Subject, find_excess
+from swarm.manager.core.requests.rights.specs import Subject, find_violation
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.image_names import without_address
 from swarm.manager.core.store.kinds import by_image
@@ -60,8 +60,8 @@ def check_transaction(view: View, user: api.User, transaction: api.Transaction) 
     revisions = [row for row in created.values() if isinstance(row, api.ServiceRevision)]
     for row in () if user.spec.host_access else revisions:
         row.spec.confined = True
-    if excess := find_proxy_excess(ProxyRoutes(view), user, revisions):
-        raise refuse(user, *excess)
+    if violation := find_proxy_violation(ProxyRoutes(view), user, revisions):
+        raise refuse(user, *violation)
 
 
 def _check_change(
@@ -97,8 +97,8 @@ def _check_change(
             _check_transfer(view, user, new)
         case _:
             require_stack(user, stack_of_row(view, new), f"create {subject.name}")
-            if isinstance(new, api.Volume) and (excess := find_excess(subject, new)):
-                raise refuse(user, *excess)
+            if isinstance(new, api.Volume) and (violation := find_violation(subject, new)):
+                raise refuse(user, *violation)
 
 
 def _only_revokes_own_token(user: api.User, transaction: api.Transaction) -> bool:
@@ -155,7 +155,7 @@ def _check_revision(subject: Subject, row: api.ServiceRevision) -> None:
         revisions |= {service.task_revision, service.stable_revision} if service else set()
         for revision in sorted(revisions - {0}):
             action = f"run snapshot commands in {subject.name}"
-            require_no_excess(view, subject.user, view.spec(row.service_id, revision), action)
+            require_no_violation(view, subject.user, view.spec(row.service_id, revision), action)
 
 
 def _check_spec(
@@ -173,18 +173,18 @@ def _check_spec(
         if stack_of_name(new.name) != stack:
             action = f"put {subject.name} into stack {stack}"
             raise refuse(user, action, f"Give it a name that begins with {stack}_.")
-    if excess := find_excess(subject, spec):
-        raise refuse(user, *excess)
+    if violation := find_violation(subject, spec):
+        raise refuse(user, *violation)
 
 
-def require_no_excess(
+def require_no_violation(
     view: View, user: api.User, spec: api.ServiceSpec | None, action: str
 ) -> None:
     """Raise Refused unless the user could have written this spec, and so may act in its tasks."""
     if spec is None:
         raise refuse(user, f"{action}, because it is being removed", "Choose another task.")
-    if excess := find_excess(Subject(view, user, "it"), spec):
-        raise refuse(user, f"{action}, because the user may not {excess.action}")
+    if violation := find_violation(Subject(view, user, "it"), spec):
+        raise refuse(user, f"{action}, because the user may not {violation.action}")
 
 
 def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
@@ -244,4 +244,4 @@ def check_image_name(view: View, user: api.User, name: str) -> None:
         if repository in image and image_key(without_address(view, image)) == name:
             used = f"{action} of {describe_row(row)}"
             require_stack(user, stack_of_row(view, row), used)
-            require_no_excess(view, user, row.spec, used)
+            require_no_violation(view, user, row.spec, used)

@@ -80,8 +80,8 @@ def test_same_image_is_registered_once(store: Store) -> None:
 
 def test_two_clients_can_not_both_have_a_name(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1")], "me"))
-    rival = api.Transaction(changes=[api.Change(create=wrap(image(B, "web:1")))])
-    applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[rival]))
+    conflicting = api.Transaction(changes=[api.Change(create=wrap(image(B, "web:1")))])
+    applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[conflicting]))
     assert applied.results[0].code == api.RESULT_NAME_TAKEN
     store.check()
 

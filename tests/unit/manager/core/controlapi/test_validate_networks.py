@@ -132,22 +132,25 @@ def test_address_pools_are_used_in_order_until_full(store):
 
 
 def test_one_of_two_overlapping_subnets_wins(store):
-    rivals = creation(store, "a", subnet="10.1.0.0/16"), creation(store, "b", subnet="10.1.2.0/24")
-    assert try_commit(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
+    conflicting = (
+        creation(store, "a", subnet="10.1.0.0/16"),
+        creation(store, "b", subnet="10.1.2.0/24"),
+    )
+    assert try_commit(store, *conflicting) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
     with pytest.raises(InvalidRequest, match=r"overlaps with 10\.1\.0\.0/16 of network a"):
         create(store, "b", subnet="10.1.2.0/24")
 
 
 def test_one_of_two_nodes_with_the_same_number_wins(store):
-    rivals = [objects.create(api.Node(id=name, number=5), "") for name in "ab"]
-    assert try_commit(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
+    conflicting = [objects.create(api.Node(id=name, number=5), "") for name in "ab"]
+    assert try_commit(store, *conflicting) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
 
 
 @pytest.mark.parametrize(("order", "code"), [(1, api.RESULT_IN_USE), (-1, api.RESULT_NOT_FOUND)])
 def test_joining_and_removing_a_network_exclude_each_other(store, order, code):
     network = create(store)
-    rivals = [service_creation(store, "back"), networks.remove(store, network.id, "")]
-    assert try_commit(store, *rivals[::order]) == [api.RESULT_OK, code]
+    conflicting = [service_creation(store, "back"), networks.remove(store, network.id, "")]
+    assert try_commit(store, *conflicting[::order]) == [api.RESULT_OK, code]
 
 
 def test_ingress_is_replaced_unless_a_port_is_published(store):

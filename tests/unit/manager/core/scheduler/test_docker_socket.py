@@ -122,7 +122,7 @@ def test_group_that_is_too_large_gets_a_warning(cluster) -> None:
 
 
 @pytest.mark.parametrize("home", ["a", "c"])
-def test_data_of_a_companion_on_a_worker_wins(cluster, home: str) -> None:
+def test_data_of_a_colocated_service_on_a_worker_wins(cluster, home: str) -> None:
     deploy(cluster, spec_of("old", name="db", node=home))
     cluster.update_service("db", spec_of("old", name="db"))
     warnings = deploy(cluster, spec_of("new", SOCKET), spec_of("new", "old", name="app"))
@@ -137,7 +137,7 @@ def test_services_that_need_a_worker_get_one_warning(cluster) -> None:
     assert cluster.spread("tool") == {"a": 1}
 
 
-def test_companion_that_needs_a_worker_wins(cluster) -> None:
+def test_colocated_service_that_needs_a_worker_wins(cluster) -> None:
     (warning,) = deploy(cluster, spec_of("media", SOCKET), spec_of("media", node="b", name="app"))
     assert "Manager c can't run app" in warning
     assert cluster.spread("app") == cluster.spread("tool") == {"b": 1}

@@ -196,7 +196,7 @@ def test_transfer_that_raises_is_tried_only_once(blog, monkeypatch) -> None:
 
 
 def test_leader_continues_after_a_pass_that_was_full(blog, monkeypatch) -> None:
-    monkeypatch.setattr("swarm.manager.core.transfers.agenda._DECISIONS_PER_PASS", 1)
+    monkeypatch.setattr("swarm.manager.core.transfers.work_queue._DECISIONS_PER_PASS", 1)
     blog.change_target(is_default=False)
     blog.back_up()
     blog.change_target(is_default=True)

@@ -339,8 +339,8 @@ def test_restored_cluster_takes_a_later_backup_of_its_series(blog) -> None:
 
 def test_no_part_resumes_before_all_have_paused(blog) -> None:
     keys = blog.begin_backup()
-    blog.work(skip=lambda node, step: node == "b" and step.back_up.gate.stage > 0)
-    assert {row_of(blog, key).gate.stage for key in keys} == {api.BACKUP_STAGE_PAUSE}
+    blog.work(skip=lambda node, step: node == "b" and step.back_up.barrier.stage > 0)
+    assert {row_of(blog, key).barrier.stage for key in keys} == {api.BACKUP_STAGE_PAUSE}
 
 
 def test_part_that_hangs_holds_up_the_others_only_for_a_while(blog) -> None:
@@ -546,7 +546,7 @@ def test_failed_backup_leaves_the_previous_one_valid(blog) -> None:
 
 def test_cancelled_backup_isnt_reported_as_incomplete(blog) -> None:
     first, second = blog.begin_backup()
-    blog.work(skip=lambda node, step: node == "b" and step.back_up.gate.stage > 1)
+    blog.work(skip=lambda node, step: node == "b" and step.back_up.barrier.stage > 1)
     assert has_ended(row_of(blog, first))
     blog.request(transfers.cancel(blog.store, second, "user"))
     assert not blog.coverage().problem

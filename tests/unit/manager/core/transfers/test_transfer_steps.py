@@ -107,15 +107,15 @@ def test_repository_is_checked_weekly_and_after_damage() -> None:
     assert not blog.coverage().problem
 
 
-def test_only_a_stack_with_several_parts_has_gates() -> None:
+def test_only_a_stack_with_several_parts_has_barriers() -> None:
     blog = with_services()
     blog.deploy(db("g_data:/d"), prune=True)
     (key,) = blog.begin_backup()
     blog.work(skip=has_action("back_up"))
-    skip_hours(blog, 3)  # The leader would have opened a gate by now.
+    skip_hours(blog, 3)  # The leader would have opened a barrier by now.
     step = step_at(blog, "back_up")
     assert step.part == api.BackupPart(set_id=key, number=1, count=1, release=2)
-    assert not step.HasField("gate")
+    assert not step.HasField("barrier")
     blog.work()
     _, step = back_up(blog)
     assert (step.HasField("part"), step.whole_set_id) == (False, key)

@@ -363,7 +363,7 @@ def test_group_has_the_volumes_of_a_task_whose_update_waits(cluster) -> None:
 
 
 @pytest.mark.parametrize("kind", ["move", "restore"])
-def test_global_reader_is_no_obstacle(cluster, kind: str) -> None:
+def test_global_reader_blocks_nothing(cluster, kind: str) -> None:
     reader = with_volume(cluster, replicas=None)
     reader.task.container.mounts[0].read_only = True
     cluster.create_service("logs", reader)
@@ -961,7 +961,7 @@ def test_move_fails_if_its_destination_is_in_quarantine(cluster) -> None:
     assert row_of(cluster, key).error == "Node b is in quarantine."
 
 
-def test_backup_waits_until_its_rivals_end_is_committed(cluster) -> None:
+def test_backup_waits_until_a_conflicts_end_is_committed(cluster) -> None:
     keys = [begin(cluster, "backup")]
     work(cluster, until="back_up")
     keys.append(begin(cluster, "backup"))

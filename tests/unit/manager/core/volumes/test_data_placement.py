@@ -405,7 +405,7 @@ def test_new_volume_joins_a_volume_that_is_only_read(cluster) -> None:
     assert start_later(cluster, "both") == home
 
 
-def test_new_volume_joins_the_folder_of_a_companion(cluster) -> None:
+def test_new_volume_joins_the_folder_of_a_colocated_service(cluster) -> None:
     cluster.unnamed_data["db"] = ["/srv/db"]
     spec = with_volume(cluster, "/srv/db")
     home = start_on_busy_node(cluster, spec)
@@ -782,7 +782,9 @@ def test_new_volume_joins_data_at_the_end_of_a_chain(cluster) -> None:
 
 
 @pytest.mark.parametrize(("case", "node"), [("kept", "a"), ("abandoned", "b"), ("unmounted", "b")])
-def test_new_volume_joins_only_data_that_a_companion_needs(cluster, case: str, node: str) -> None:
+def test_new_volume_joins_only_data_that_a_colocated_service_needs(
+    cluster, case: str, node: str
+) -> None:
     cluster.unnamed_data["db"] = [] if case == "unmounted" else [ANONYMOUS]
     start_on_busy_node(cluster, with_volume(cluster))
     cluster.update_service("db", named(mounting(cluster, "dumps", replicas=0)))
@@ -889,7 +891,7 @@ def test_single_replicas_templated_volume_joins_its_group(cluster) -> None:
     assert start(cluster, "app", mounting(cluster, "d-{{.Task.Slot}}")) == home
 
 
-def test_groups_data_outranks_the_needs_of_a_companion(cluster) -> None:
+def test_groups_data_outranks_the_needs_of_a_colocated_service(cluster) -> None:
     home = start_on_busy_node(cluster, mounting(cluster, "one"))
     cluster.create_service("both", mounting(cluster, "one", "two", replicas=0, placement=on("c")))
     assert start(cluster, "app", mounting(cluster, "two")) == home

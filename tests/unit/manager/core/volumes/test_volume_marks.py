@@ -156,7 +156,7 @@ def test_disputed_volume_is_marked_and_not_copied(cluster, volume):
     (listed,) = with_records(cluster.store, {"a": [api.Volume(name=volume, node_id="a")]}, 0)
     assert listed.status == "may be outdated"
     copy = api.Transfer(volumes=[volume, "new"], node_id="a")
-    assert "volume choose" in next(copies.list_obstacles(cluster.store, copy))
+    assert "volume choose" in next(copies.list_unmet_preconditions(cluster.store, copy))
 
 
 def test_marks_older_than_the_backup_are_ignored(cluster, volume):
@@ -168,7 +168,7 @@ def test_marks_older_than_the_backup_are_ignored(cluster, volume):
     assert (node_of(cluster, "db"), problems(cluster)) == ("b", "")
 
 
-def test_copy_of_a_later_replica_is_no_rival(cluster):
+def test_copy_of_a_later_replica_is_no_conflict(cluster):
     cluster.create_service("db", with_volume(cluster, replicas=2))
     cluster.obey()
     backup = back_up(cluster)
@@ -193,7 +193,7 @@ def return_to(cluster, backup) -> None:
 
 
 @pytest.mark.parametrize("is_taken_back", [True, False])
-def test_abandoned_copy_is_a_rival_only_if_it_was_chosen(cluster, is_taken_back):
+def test_abandoned_copy_is_a_conflict_only_if_it_was_chosen(cluster, is_taken_back):
     start(cluster, "db", with_volume(cluster))
     before, backup = abandon(cluster, "data"), back_up(cluster)
     choose(cluster, CHOOSE, "a" if is_taken_back else "b")
@@ -215,7 +215,7 @@ def test_recovering_manager_disputes_an_adopted_volume(cluster):
     assert list_disputes(cluster) == {"a": ["a", "c"]}
 
 
-def test_global_writer_doesnt_make_replicas_rivals(cluster):
+def test_global_writer_doesnt_make_replicas_conflict(cluster):
     spread_of(cluster, "agent", with_volume(cluster, replicas=None))
     spread_of(cluster, "db", with_volume(cluster, replicas=2))
     backup = back_up(cluster)
@@ -257,7 +257,7 @@ def test_dispute_ends_when_the_node_is_removed_with_its_data(cluster):
     assert (disks["a"], disks["b"].marks) == (None, [])
 
 
-def test_record_names_a_limited_number_of_rivals(cluster):
+def test_record_names_a_limited_number_of_conflicts(cluster):
     start(cluster, "db", with_volume(cluster))
     liars = "defghijklmnopqrstuvwxyz"[: VOLUME_DISPUTES_MAX + 1]
     for name in liars:

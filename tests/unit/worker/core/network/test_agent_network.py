@@ -17,7 +17,7 @@ from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
 from swarm.worker.core.network.routes import compute_rank
 from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
-from swarm.worker.runtime.port import Exit, HealthStatus, TaskNetwork
+from swarm.worker.runtime.driver import Exit, HealthStatus, TaskNetwork
 
 HERE, THERE = "10.0.1.11", "10.0.1.22"
 

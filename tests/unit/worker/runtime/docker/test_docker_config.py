@@ -12,7 +12,7 @@ from swarm.worker.runtime.docker.container_config import container_config, limit
 from swarm.worker.runtime.docker.errors import pull_error
 from swarm.worker.runtime.docker.logs import LogParser, unix_ns
 from swarm.worker.runtime.docker.state import parse_exit
-from swarm.worker.runtime.port import (
+from swarm.worker.runtime.driver import (
     Exit,
     Identity,
     LogLine,

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from swarm.worker.runtime.docker import runtime as driver
 from swarm.worker.runtime.docker.runtime import DockerRuntime
-from swarm.worker.runtime.port import Identity, RuntimeFailed
+from swarm.worker.runtime.driver import Identity, RuntimeFailed
 from tests.support.agent.runtimes import make_run
 from tests.support.waiting import WAIT_S
 

@@ -11,7 +11,7 @@ import pytest
 from swarm import api
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.subpaths import Subpaths
-from swarm.worker.runtime.port import Identity
+from swarm.worker.runtime.driver import Identity
 from tests.support.agent.runtimes import make_run
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from swarm.worker.runtime.docker import outside_writers
 from swarm.worker.runtime.docker.outside_writers import is_outside, match_writers
-from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, Identity
+from swarm.worker.runtime.driver import CLUSTER_LABEL, NODE_LABEL, Identity
 
 
 @pytest.mark.parametrize(

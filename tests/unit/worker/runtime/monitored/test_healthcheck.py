@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from swarm.worker.runtime.driver import Exit, HealthStatus
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.monitored.healthcheck import (
     HealthState,
@@ -18,7 +19,6 @@ from swarm.worker.runtime.monitored.healthcheck import (
     watch_health,
 )
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, run_check
-from swarm.worker.runtime.port import Exit, HealthStatus
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from tests.support.waiting import WAIT_S
 

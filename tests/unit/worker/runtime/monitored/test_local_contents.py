@@ -2,8 +2,8 @@
 
 import pytest
 
+from swarm.worker.runtime.driver import RuntimeRefused
 from swarm.worker.runtime.monitored.contents import LocalContents, read_process_list
-from swarm.worker.runtime.port import RuntimeRefused
 
 
 async def no_pids() -> list[int]:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from swarm.worker.runtime.driver import LogLine, LogQuery
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, LONG_LINE_BYTES, LineSplitter, Log
 from swarm.worker.runtime.monitored.log_file import parse_record, read_log
-from swarm.worker.runtime.port import LogLine, LogQuery
 
 
 async def read(path: Path, tail: int | None = None, since_ns: int = 0, until_ns: int = 0):

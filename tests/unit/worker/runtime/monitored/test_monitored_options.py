@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from swarm.worker.runtime.driver import RuntimeRefused
 from swarm.worker.runtime.monitor.log import Log
 from swarm.worker.runtime.monitored.options import (
     LOG_BYTES_MAX,
     LOG_FILES_MAX,
     log_limits,
 )
-from swarm.worker.runtime.port import RuntimeRefused
 
 
 def test_log_limits():

@@ -12,8 +12,8 @@ from typing import cast
 
 import pytest
 
+from swarm.worker.runtime.driver import LogLine
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec
-from swarm.worker.runtime.port import LogLine
 from tests.support.waiting import WAIT_S
 
 

@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 
 from swarm import api
+from swarm.worker.runtime.driver import Identity
 from swarm.worker.runtime.oci import bundle, rootfs, volume_folders, volume_mounts
 from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.rootfs_store import RootfsStore
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
-from swarm.worker.runtime.port import Identity
 from tests.support.agent.runtimes import make_run
 from tests.support.waiting import WAIT_S
 

@@ -10,6 +10,7 @@ import pytest
 
 from swarm import api
 from swarm.model.images import reference as references
+from swarm.worker.runtime.driver import RuntimeRefused, TaskRun
 from swarm.worker.runtime.oci import seccomp
 from swarm.worker.runtime.oci.bundle import resolv_conf
 from swarm.worker.runtime.oci.container import (
@@ -21,7 +22,6 @@ from swarm.worker.runtime.oci.container import (
     runtime_config,
 )
 from swarm.worker.runtime.oci.user import ContainerUser, resolve_user
-from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 from tests.support.agent.runtimes import make_run
 
 ROOT = ContainerUser(0, 0, (), "/root")

@@ -9,8 +9,8 @@ import pytest
 
 from swarm import api
 from swarm.model.containers.devices import parse_gpus
+from swarm.worker.runtime.driver import RuntimeRefused
 from swarm.worker.runtime.oci import devices, seccomp
-from swarm.worker.runtime.port import RuntimeRefused
 
 CDI_FILE = """
 cdiVersion: 0.5.0

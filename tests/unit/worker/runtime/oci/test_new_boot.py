@@ -6,9 +6,9 @@ import json
 import os
 from pathlib import Path
 
+from swarm.worker.runtime.driver import Identity
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity
 
 
 async def test_process_with_a_reused_pid_is_not_touched(tmp_path: Path) -> None:

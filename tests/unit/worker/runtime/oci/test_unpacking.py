@@ -12,10 +12,10 @@ import pytest
 
 from swarm.images.layout import Layout, StoredImage
 from swarm.worker.runtime import jail
+from swarm.worker.runtime.driver import RuntimeFailed
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.oci import images as driver
 from swarm.worker.runtime.oci.images import OciImages
-from swarm.worker.runtime.port import RuntimeFailed
 from swarm.worker.runtime.processes import ProcessId, is_alive
 
 

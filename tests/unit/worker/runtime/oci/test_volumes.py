@@ -11,8 +11,8 @@ import pytest
 
 from swarm import api
 from swarm.node.state import StateFolder
+from swarm.worker.runtime.driver import RuntimeRefused
 from swarm.worker.runtime.oci.volumes import OciVolumes
-from swarm.worker.runtime.port import RuntimeRefused
 from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:

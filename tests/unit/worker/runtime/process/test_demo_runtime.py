@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from swarm.worker.runtime.port import ExecOptions, RuntimeRefused
+from swarm.worker.runtime.driver import ExecOptions, RuntimeRefused
 from swarm.worker.runtime.process.demo import DemoRuntime
 from swarm.worker.runtime.process.demo_server import render_page
 from tests.support.agent.runtimes import make_run

@@ -136,7 +136,7 @@ def test_domain_is_free_when_its_service_is_removed(cluster: Sites) -> None:
     requests.check_transaction(cluster.store, cluster.user_of(ROOT), made)
 
 
-def test_colleague_with_a_narrower_domain_is_no_rival(cluster: Sites) -> None:
+def test_colleague_with_a_narrower_domain_is_no_conflict(cluster: Sites) -> None:
     cluster.add_user("ann", stacks=["shop"], domains=["shop.example.com"])
     cluster.serve(cluster.add_deployer("shop", "*"), "shop", site_labels("shop"))
 

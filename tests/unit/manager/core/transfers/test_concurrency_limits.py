@@ -3,8 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.transfers.turns import waits_for
-from swarm.model.transfers import gate_report_id, has_ended
+from swarm.manager.core.transfers.concurrency_limits import waits_for
+from swarm.model.transfers import barrier_report_id, has_ended
 from tests.support.cores.data_cluster import db
 from tests.support.cores.transfers import Blog, begin, has_action, row_of, skip_hours, with_services
 
@@ -33,7 +33,7 @@ def reason_of(blog: Blog, key: str) -> str:
 
 
 def is_upload(_node: str, step: api.VolumeStep) -> bool:
-    return step.back_up.gate.stage == UPLOAD
+    return step.back_up.barrier.stage == UPLOAD
 
 
 def test_node_makes_two_backups_at_a_time(crowded) -> None:
@@ -106,14 +106,14 @@ def test_replicas_take_turns_in_their_repository() -> None:
     blog.deploy(db("g_own:/d", name="g_pair", replicas=2), prune=True)
     blog.begin_backup()
     assert nodes_at(blog, "prepare_repository") == ["c"]
-    blog.work(skip=lambda _, step: step.back_up.gate.stage == RESUME)
-    assert [step.back_up.gate.stage for _, step in blog.list_steps()] == [RESUME, RESUME]
+    blog.work(skip=lambda _, step: step.back_up.barrier.stage == RESUME)
+    assert [step.back_up.barrier.stage for _, step in blog.list_steps()] == [RESUME, RESUME]
     blog.slow = True  # The leader sees both reports in one pass.
     for node, step in blog.list_steps():
-        awaited = api.BackupGate(stage=UPLOAD)
-        blog.answer(node, api.StepResult(step_id=gate_report_id(step.id), awaited=awaited))
+        awaited = api.BackupBarrier(stage=UPLOAD)
+        blog.answer(node, api.StepResult(step_id=barrier_report_id(step.id), awaited=awaited))
     blog.drop()
-    assert sorted(step.back_up.gate.stage for _, step in blog.list_steps()) == [RESUME, UPLOAD]
+    assert sorted(step.back_up.barrier.stage for _, step in blog.list_steps()) == [RESUME, UPLOAD]
 
 
 def test_stacks_backup_waits_as_a_whole_for_a_busy_volume() -> None:
@@ -147,20 +147,20 @@ def test_move_waits_for_a_job_but_a_backup_doesnt() -> None:
 
 
 @pytest.mark.parametrize(
-    ("stage", "patience_s", "next_stages"),
+    ("stage", "timeout_s", "next_stages"),
     [(api.BACKUP_STAGE_FIRST_PASS, 7200, [PAUSE, RESUME]), (PAUSE, 60, [RESUME, RESUME])],
 )
-def test_gate_opens_without_a_part_that_is_late(stage, patience_s: int, next_stages) -> None:
+def test_barrier_opens_without_a_part_that_is_late(stage, timeout_s: int, next_stages) -> None:
     blog = with_services()
     keys = blog.begin_backup()
     is_on_b = has_action("back_up", "b")
-    blog.work(skip=lambda node, step: is_on_b(node, step) and step.back_up.gate.stage == stage)
-    skip_hours(blog, (patience_s - 1) / 3600)
-    assert [row_of(blog, key).gate.stage for key in keys] == [stage, stage]
+    blog.work(skip=lambda node, step: is_on_b(node, step) and step.back_up.barrier.stage == stage)
+    skip_hours(blog, (timeout_s - 1) / 3600)
+    assert [row_of(blog, key).barrier.stage for key in keys] == [stage, stage]
     blog.pass_time(1)
-    assert [row_of(blog, key).gate.stage for key in keys] == next_stages
-    report_id = gate_report_id(next(step.id for node, step in blog.list_steps() if node == "b"))
-    blog.answer("b", api.StepResult(step_id=report_id, awaited=api.BackupGate(stage=PAUSE)))
+    assert [row_of(blog, key).barrier.stage for key in keys] == next_stages
+    report_id = barrier_report_id(next(step.id for node, step in blog.list_steps() if node == "b"))
+    blog.answer("b", api.StepResult(step_id=report_id, awaited=api.BackupBarrier(stage=PAUSE)))
     blog.work(skip=is_on_b)
     assert has_ended(row_of(blog, keys[0])), "the late part holds up nothing any more"
 
@@ -189,7 +189,7 @@ def test_finished_part_frees_its_repository() -> None:
     assert not reason_of(blog, begin(blog, "backup", "g_data"))
 
 
-def test_set_doesnt_wait_for_the_rival_of_a_failed_part() -> None:
+def test_set_doesnt_wait_for_the_conflict_of_a_failed_part() -> None:
     blog = with_services()
     found = [api.VolumeBackup(id="b", volumes=["old"])]
     begin(blog, "restore", "old", found, origin="offsite/g_db", to_node="b")
@@ -217,7 +217,7 @@ def test_part_downloads_while_the_others_are_prepared(crowded, monkeypatch) -> N
     )
     crowded.back_up()
     crowded.begin_restore()
-    monkeypatch.setattr("swarm.manager.core.transfers.turns.PER_NODE_MAX", 1)
+    monkeypatch.setattr("swarm.manager.core.transfers.concurrency_limits.PER_NODE_MAX", 1)
     key = crowded.list_steps()[0][1].transfer_id
     crowded.work(skip=lambda _, step: step.transfer_id != key or step.HasField("download"))
     assert nodes_at(crowded, "download") == ["a"]
@@ -226,7 +226,7 @@ def test_part_downloads_while_the_others_are_prepared(crowded, monkeypatch) -> N
 def test_transfer_continues_after_a_pass_that_was_full(crowded, monkeypatch) -> None:
     for name in ("g_data", "g_x"):
         begin(crowded, "backup", name)
-    monkeypatch.setattr("swarm.manager.core.transfers.agenda._DECISIONS_PER_PASS", 1)
+    monkeypatch.setattr("swarm.manager.core.transfers.work_queue._DECISIONS_PER_PASS", 1)
     node, step = crowded.list_steps()[-1]
     crowded.change_node(node, lambda row: row.description.step_results.add(step_id=step.id))
     assert nodes_at(crowded, "back_up") == ["a"]

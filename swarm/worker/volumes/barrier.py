@@ -9,10 +9,10 @@ from collections.abc import Callable
 from swarm import api
 
 
-class Gate:
+class Barrier:
     """`report` tells the leader what the step waits for. Without it, every stage is open."""
 
-    def __init__(self, report: Callable[[api.BackupGate], None] | None = None) -> None:
+    def __init__(self, report: Callable[[api.BackupBarrier], None] | None = None) -> None:
         self._report = report
         self._stage = api.BACKUP_STAGE_FIRST_PASS
         self._opened = asyncio.Future[bool]()
@@ -25,7 +25,7 @@ class Gate:
                 self.open_stage(stage, is_together=True)
             else:
                 pause_id = secrets.token_hex(8) if stage == api.BACKUP_STAGE_RESUME else ""
-                self._report(api.BackupGate(stage=stage, pause_id=pause_id))
+                self._report(api.BackupBarrier(stage=stage, pause_id=pause_id))
         return self._opened
 
     def open_stage(self, stage: api.BackupStage.ValueType, *, is_together: bool) -> None:

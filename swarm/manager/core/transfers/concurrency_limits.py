@@ -1,7 +1,7 @@
-"""What a transfer must wait for before it leaves its phase, apart from its own steps.
+"""Limit which transfers run at the same time, and say what the others wait for.
 
-The parts of a set wait for each other. So a set starts only if none of its parts has a rival, and
-then all of them hold their turns. Otherwise two sets could each wait for the other.
+The parts of a set wait for each other. So a set starts only if none of its parts has a conflict, and
+then all of them count as running. Otherwise two sets could each wait for the other.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_involved_node, by_repository, by_set
 from swarm.manager.core.transfers.steps import collect_results
 from swarm.manager.core.volumes.groups import find_users
-from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.locks import find_transfers
 from swarm.model.services.modes import is_job
 from swarm.model.transfers import describe_transfer, has_ended, is_backup, is_running, used_node_ids
 
@@ -97,15 +97,15 @@ def _find_blockers(view: View, transfer: api.Transfer) -> Iterator[api.Transfer]
         yield from (row for row in preparing if by_repository(row) == by_repository(transfer))
     else:
         for part in (transfer, *siblings):
-            yield from _find_rivals(view, part)
+            yield from _find_conflicts(view, part)
 
 
 def _list_unended(view: View, transfer: api.Transfer) -> Iterator[api.Transfer]:
     return (row for row in view.find(api.Transfer, by_set, *by_set(transfer)) if not has_ended(row))
 
 
-def _find_rivals(view: View, transfer: api.Transfer) -> Iterator[api.Transfer]:
-    """Yield the started transfers that have the volumes, the repository or a node's last turn."""
+def _find_conflicts(view: View, transfer: api.Transfer) -> Iterator[api.Transfer]:
+    """Yield the started transfers that have the volumes, the repository or a node's last place."""
 
     def has_started(row: api.Transfer) -> bool:
         return not has_ended(row) and any(map(is_running, _list_unended(view, row)))

@@ -1,4 +1,4 @@
-"""Why a transfer can't go on, and which node should get its volumes.
+"""Check a transfer's preconditions, and choose the node that gets its volumes.
 
 The same checks run when a user asks for a transfer, and again before each of its phases ends.
 """
@@ -14,11 +14,11 @@ from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers import copies
-from swarm.manager.core.transfers.turns import find_waiting_restores
+from swarm.manager.core.transfers.concurrency_limits import find_waiting_restores
 from swarm.manager.core.volumes import marks, records
 from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.manager.core.volumes.groups import Group, find_mount, group_of, mounted_by
-from swarm.manager.core.volumes.holds import find_transfers
+from swarm.manager.core.volumes.locks import find_transfers
 from swarm.manager.core.volumes.policy import target_name_of
 from swarm.model.docker.access import find_socket
 from swarm.model.services.settings import SHARED_VOLUMES
@@ -29,11 +29,11 @@ TEST_RESTORE = "This cluster is a test restore, so it writes to no backup target
 _REASONS_SHOWN = 3
 
 
-def find_obstacle(view: View, nodes: NodeSet, transfer: api.Transfer) -> str:
+def find_unmet_precondition(view: View, nodes: NodeSet, transfer: api.Transfer) -> str:
     """Return why the transfer must fail, as sentences for the user. Return "" if it can go on."""
     if is_irrevocable(transfer) and view.node(transfer.node_id) is not None:
         return ""
-    return next(_list_obstacles(view, nodes, transfer), "")
+    return next(_list_unmet_preconditions(view, nodes, transfer), "")
 
 
 def is_irrevocable(transfer: api.Transfer) -> bool:
@@ -66,7 +66,7 @@ def _has_sibling_on(view: View, transfer: api.Transfer, node_id: str) -> bool:
     return any(row.set_id == transfer.set_id for row in rows)
 
 
-def _list_obstacles(view: View, nodes: NodeSet, transfer: api.Transfer) -> Iterator[str]:
+def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer) -> Iterator[str]:
     if is_backup(transfer) and view.is_test_restore:
         yield TEST_RESTORE
     if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
@@ -77,7 +77,7 @@ def _list_obstacles(view: View, nodes: NodeSet, transfer: api.Transfer) -> Itera
         return
     if is_copy(transfer):
         yield from _check_node(view, transfer.node_id, "has the data")
-        yield from copies.list_obstacles(view, transfer)
+        yield from copies.list_unmet_preconditions(view, transfer)
         return
     group = group_of(view, transfer.volumes, transfer.node_id)
     if transfer.kind == api.TRANSFER_KIND_RESTORE:

@@ -19,7 +19,7 @@ from swarm.manager.core.store.kinds import (
 )
 from swarm.manager.core.transfers import backups, drains, expiry, phases
 from swarm.manager.core.volumes.groups import data_of_service
-from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.locks import transfers_of
 from swarm.manager.core.volumes.policy import is_reconfigured
 from swarm.manager.core.volumes.records import record_id
 from swarm.model.time.timers import Wakeups
@@ -29,7 +29,7 @@ from swarm.model.transfers import is_backup, is_running
 _DECISIONS_PER_PASS = 20
 
 
-class Agenda(Controller):
+class TransferQueue(Controller):
     """Its items are sets of transfers, volume records, backup targets and draining nodes.
 
     A record may expire or need a backup, and a target may need one of the cluster's state. The
@@ -149,7 +149,7 @@ class Agenda(Controller):
             self._mark_transfers(view.find(api.Transfer, by_phase, phase))
 
     def _mark_transfers(self, transfers: Iterable[api.Transfer]) -> None:
-        # Users wait for restores and moves, so these get a free turn before the backups do.
+        # Users wait for restores and moves, so these start before the backups do.
         for row in sorted(transfers, key=is_backup):
             self._dirty_transfers[api.TABLE_TRANSFER, *by_set(row)] = None
 

@@ -1,4 +1,4 @@
-"""Find the nodes that suit a task and its companions, which are the services that must follow it.
+"""Find the nodes that suit a task and the colocated services, which must follow it to its node.
 
 A new volume decides the node of every service in its group, including services that start later.
 A replica that mounts Docker's socket prefers a manager, because only there does the socket show the
@@ -22,10 +22,10 @@ from swarm.model.services.tasks import slot_key
 
 _IS_MANAGER = parse("node.role==manager")
 # Further services of a group are ignored, so that placing one task stays cheap.
-_COMPANIONS_MAX = 100
+_COLOCATED_MAX = 100
 
 # Maps a service's id to the demand of its current revision.
-Companions = Mapping[str, Demand]
+Colocated = Mapping[str, Demand]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Tier:
         return self.demand.meets_constraints(info.node) and self.accepts(info)
 
 
-def find_companions(
+def find_colocated(
     view: View, nodes: NodeSet, task: api.Task, volumes: Iterable[str]
 ) -> dict[str, Demand]:
     """Return the other services that need the node of one of these volumes."""
@@ -52,26 +52,26 @@ def find_companions(
     )
     return {
         row.service_id: nodes.demand(view, row.service_id, row.revision)
-        for row in islice(rows, _COMPANIONS_MAX)
+        for row in islice(rows, _COLOCATED_MAX)
     }
 
 
 def list_tiers(
-    view: View, task: api.Task, demand: Demand, companions: Companions, now_ns: int
+    view: View, task: api.Task, demand: Demand, colocated: Colocated, now_ns: int
 ) -> Iterator[Tier]:
     """Yield the sets of nodes to try for the task, from the best to all that it may use."""
-    demands = dict.fromkeys([demand, *companions.values()])
+    demands = dict.fromkeys([demand, *colocated.values()])
     constraints = tuple(constraint for one in demands for constraint in one.constraints)
 
     def has_room_for_all(info: NodeInfo) -> bool:
-        return has_room_for_group(info, demand, companions) and suits_all(info.node, demands)
+        return has_room_for_group(info, demand, colocated) and suits_all(info.node, demands)
 
     def is_usable_manager(info: NodeInfo) -> bool:
         return has_room_for_all(info) and not _keeps_rejecting(view, info, task, now_ns)
 
     if any(one.docker_socket for one in demands):
         yield Tier(replace(demand, constraints=(*constraints, _IS_MANAGER)), is_usable_manager)
-    if companions:
+    if colocated:
         common = replace(demand, constraints=constraints)
         yield Tier(common, has_room_for_all)
         yield Tier(common, lambda info: suits_all(info.node, demands))
@@ -83,9 +83,9 @@ def suits_all(node: api.Node, demands: Iterable[Demand]) -> bool:
     return all(why_unfit(node, demand) is None for demand in demands)
 
 
-def has_room_for_group(info: NodeInfo, demand: Demand, companions: Companions) -> bool:
-    """Return True if the task fits together with one task of each companion that isn't there."""
-    absent = [demand, *(one for key, one in companions.items() if key not in info.tasks_of)]
+def has_room_for_group(info: NodeInfo, demand: Demand, colocated: Colocated) -> bool:
+    """Return True if the task fits together with one task of each colocated service that isn't there."""
+    absent = [demand, *(one for key, one in colocated.items() if key not in info.tasks_of)]
     total = Demand(
         nano_cpus=sum(one.nano_cpus for one in absent),
         memory_bytes=sum(one.memory_bytes for one in absent),

@@ -1,6 +1,6 @@
 """What a restore or a move means for the tasks on its volumes (decision 60).
 
-A transfer *holds* its volumes while it replaces them. Their tasks are evicted, and the replacements
+A transfer *locks* its volumes while it replaces them. Their tasks are evicted, and the replacements
 get no node until the transfer has ended. They then start wherever the records say that the data is.
 """
 
@@ -13,7 +13,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_transferred_volume
 from swarm.manager.core.volumes import records
 from swarm.model.services.tasks import data_of
-from swarm.model.transfers import held_node_ids, is_in_place, used_node_ids
+from swarm.model.transfers import is_in_place, locked_node_ids, used_node_ids
 from swarm.model.volumes import is_folder
 
 
@@ -28,15 +28,15 @@ def find_transfers(view: View, names: Iterable[str], node_id: str) -> list[api.T
     return [row for row in found.values() if node_id in used_node_ids(row)]
 
 
-def find_hold(view: View, names: Iterable[str], node_id: str) -> api.Transfer | None:
+def find_lock(view: View, names: Iterable[str], node_id: str) -> api.Transfer | None:
     """Return the transfer that keeps tasks off one of the node's volumes."""
     found = (row for name in names for row in transfers_of(view, name))
-    return next((row for row in found if node_id in held_node_ids(row)), None)
+    return next((row for row in found if node_id in locked_node_ids(row)), None)
 
 
-def hold_on(view: View, task: api.Task) -> api.Transfer | None:
+def lock_on(view: View, task: api.Task) -> api.Transfer | None:
     """Return the transfer for which an assigned task must stop."""
-    return find_hold(view, data_of(task), task.node_id)
+    return find_lock(view, data_of(task), task.node_id)
 
 
 def may_return(view: View, names: Collection[str], node: api.Node) -> bool:

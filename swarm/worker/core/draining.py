@@ -24,7 +24,7 @@ class _State(Enum):
     CUTTING = "cutting"
 
 
-class Rotation:
+class BackendState:
     """Tracks whether the load balancer sends connections to one task.
 
     A stopping task accepts connections for another `announce_s` seconds, while other nodes learn
