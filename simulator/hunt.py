@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from coverage import Coverage
 
 import swarm
-from simulator.runner import Setup, describe_stories, report_failure, run_seeds
+from simulator.runner import Setup, describe_goals, report_failure, run_seeds
 from simulator.scenario import draw_recipe
 from simulator.simulation import Result
 
@@ -36,7 +36,7 @@ def hunt(setup: Setup, seeds: range, jobs: int, minutes: int) -> int:
                 if time.monotonic() > deadline:
                     break
         _print_unreached(folder, range(seeds.start, last + 1))
-    print(*describe_stories(finished), sep="\n")
+    print(*describe_goals(finished), sep="\n")
     failed = [result for result in finished if result.failed]
     for result in failed:
         report_failure(result, choose_setup(setup, result.seed), with_trace=False)

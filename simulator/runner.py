@@ -139,11 +139,11 @@ def report_failure(result: Result, setup: Setup, *, with_trace: bool) -> None:
     sys.stdout.flush()
 
 
-def describe_stories(results: Sequence[Result]) -> Generator[str]:
-    """Yield a line for each workload that says how often its story was complete."""
+def describe_goals(results: Sequence[Result]) -> Generator[str]:
+    """Yield a line for each workload that says how often its goal was reached."""
     for name in WORKLOADS:
         missed = [one.missed_steps[name] for one in results if name in one.missed_steps]
-        line = f"{name}: the story was complete in {missed.count([])} of {len(missed)} seeds"
+        line = f"{name}: the goal was reached in {missed.count([])} of {len(missed)} seeds"
         for step, count in Counter(chain(*missed)).most_common(1):
             line += f', and {count} missed "{step}"'
         if missed:

@@ -23,7 +23,7 @@ from simulator.workloads.canaries import CanaryUser
 from simulator.workloads.client import Client
 from simulator.workloads.databases import DatabaseUser, follow_advice
 from simulator.workloads.drills import check_drill
-from simulator.workloads.finishers import CLIENT_WORKLOADS, Finisher
+from simulator.workloads.goal_clients import CLIENT_WORKLOADS, GoalClient
 from simulator.workloads.notices import Receiver
 from simulator.workloads.outcomes import Outcomes
 from simulator.workloads.releases import ReleaseUser
@@ -51,7 +51,7 @@ class Result:
     faults: dict[str, int] = field(default_factory=dict[str, int])
     operations: dict[str, int] = field(default_factory=dict[str, int])
     states: set[int] = field(default_factory=set[int])
-    # Maps each workload to the steps of its story that weren't reached.
+    # Maps each workload to the steps of its goal that weren't reached.
     missed_steps: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     invariant: str = ""
     detail: str = ""
@@ -100,7 +100,7 @@ def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> R
     result.faults = nemesis.counts
     result.operations = cluster.invariants.history.counts
     result.states = cluster.invariants.states.seen
-    result.missed_steps = cluster.stories.missing_by_workload
+    result.missed_steps = cluster.goals.missing_by_workload
     result.cpu_s = time.process_time() - began
     result.sha256 = trace.sha256
     return result
@@ -134,8 +134,10 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         "transfers": transfer_user,
     }
     users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
-    finishers = [Finisher(cluster, name) for name in CLIENT_WORKLOADS if name in scenario.workloads]
-    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in (*users, *finishers)]
+    goal_clients = [
+        GoalClient(cluster, name) for name in CLIENT_WORKLOADS if name in scenario.workloads
+    ]
+    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in (*users, *goal_clients)]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
     nemesis.start_faults()
@@ -143,7 +145,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     nemesis.stop_faults()
 
     def is_busy() -> bool:
-        drains = any(user.changes_nodes for user in (transfer_user, *finishers))
+        drains = any(user.changes_nodes for user in (transfer_user, *goal_clients))
         return drains or any(client.busy for client in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from simulator.violation import Violation
 from simulator.workloads import specs
-from simulator.workloads.pursuit import (
+from simulator.workloads.goal_steps import (
     HAS_EFFECT,
     must_succeed,
     next_steps,
@@ -73,7 +73,7 @@ class CanaryUser(StackUser):
         if (yield from wait_for(cluster, _has_running_canary)):
             outcome = yield from self._end_canary(promote=promote)
             if isinstance(outcome, control.Done) and (yield from wait_for(cluster, has_ended)):
-                cluster.stories.reach(STACK, "promoted" if promote else "aborted")
+                cluster.goals.reach(STACK, "promoted" if promote else "aborted")
 
     def _draw_version(self, failure_rate: float) -> api.ServiceSpec:
         rng = self._rng

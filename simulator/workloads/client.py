@@ -492,7 +492,7 @@ class Client:
         refusals = self._cluster.invariants.refusals
         refusals.check_answer(request_id, outcome)
         if isinstance(outcome, control.Refused):
-            self._cluster.stories.reach("refusals", "refused")
+            self._cluster.goals.reach("refusals", "refused")
         rng = self._rng_of("repeats")
         if rng.random() < (0.5 if "refusals" in self._switched_on else 0.1):
             # Send the request again to simulate a delayed duplicate.
@@ -500,7 +500,7 @@ class Client:
             again = yield from self._caller.write(request)
             refusals.check_repeat(request_id, outcome, again)
             if isinstance(again, control.Refused):
-                self._cluster.stories.reach("refusals", "refused again")
+                self._cluster.goals.reach("refusals", "refused again")
         return outcome
 
     def insist(self, send: Callable[[], control.Steps]) -> control.Steps:

@@ -6,7 +6,7 @@ from simulator.invariants import CheckedCluster
 from simulator.invariants.volumes import ORDERS
 from simulator.workloads import specs
 from simulator.workloads.client import Client
-from simulator.workloads.pursuit import next_steps, running_tasks, wait_for
+from simulator.workloads.goal_steps import next_steps, running_tasks, wait_for
 from simulator.world import control
 from simulator.world.containers import Volume
 from simulator.world.loop import Signal, Wait
@@ -61,7 +61,7 @@ class DatabaseUser:
             yield from self._client.choose_volume(
                 ORDERS, [tasks[0].node_id], api.VOLUME_ACTION_ABANDON
             )
-        if step == "abandoned" or step in self._cluster.stories.missing("databases"):
+        if step == "abandoned" or step in self._cluster.goals.missing("databases"):
             yield from self._deploy_again()
 
     def _deploy_again(self) -> control.Steps:

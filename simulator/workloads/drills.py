@@ -44,7 +44,7 @@ def check_drill(cluster: Cluster) -> None:
         if loop.now > deadline:
             detail = f"without {lost_id}, {sorted(down)} stay down, not {sorted(predicted)}"
             raise Violation(PREDICTED, detail)
-    cluster.stories.reach("drills", "predicted")
+    cluster.goals.reach("drills", "predicted")
 
 
 def _find_down(before: View, after: View, lost_id: str) -> set[str]:

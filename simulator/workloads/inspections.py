@@ -34,4 +34,4 @@ def inspect_cluster(host: ManagerHost | None, rng: random.Random) -> control.Ste
         plan(store, changes, RandomIds(rng.getrandbits), host.now_ns())
     except Exception as error:
         raise Violation("explain and --plan always answer", f"{host.name}: {error!r}") from error
-    host.cluster.stories.reach("inspections", "explained")
+    host.cluster.goals.reach("inspections", "explained")

@@ -81,10 +81,10 @@ class Receiver:
             if self._open.get(problem.id) == (problem.episode, term):
                 raise Violation(SENT_ONCE, f"{problem.id} was sent twice in term {term}")
             self._open[problem.id] = (problem.episode, term)
-            self._cluster.stories.reach("notices", "reported")
+            self._cluster.goals.reach("notices", "reported")
         for notice in message.ended:
             self._open.pop(notice.problem_id, None)
-            self._cluster.stories.reach("notices", "resolved")
+            self._cluster.goals.reach("notices", "resolved")
         return ""
 
 

@@ -1,4 +1,4 @@
-"""Recognizes the steps of the workloads' stories in the committed changes."""
+"""Recognizes the steps of the workloads' goals in the committed changes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _Signs = Iterator[tuple[str, str, object]]
 
 class Outcomes:
     def __init__(self, cluster: CheckedCluster) -> None:
-        self._stories = cluster.stories
+        self._goals = cluster.goals
         self._mirror = cluster.invariants.mirror
         # Maps a service's id to the first of its tasks that ran.
         self._first_task_by_service_id: dict[str, api.Task] = {}
@@ -28,7 +28,7 @@ class Outcomes:
         for change in changes:
             for workload, step, is_shown in self._read_change(change):
                 if is_shown:
-                    self._stories.reach(workload, step)
+                    self._goals.reach(workload, step)
 
     def _read_change(self, change: StoreChange) -> _Signs:
         match change.old, change.new:

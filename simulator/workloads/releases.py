@@ -6,7 +6,7 @@ from simulator.invariants.releases import MIGRATION, STACK, release_of
 from simulator.invariants.rollbacks import check_target
 from simulator.violation import Violation
 from simulator.workloads import specs
-from simulator.workloads.pursuit import (
+from simulator.workloads.goal_steps import (
     HAS_EFFECT,
     must_succeed,
     next_steps,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from simulator.invariants import CheckedCluster
 from simulator.violation import Violation
 from simulator.workloads.client import Client
-from simulator.workloads.pursuit import (
+from simulator.workloads.goal_steps import (
     HAS_EFFECT,
     must_succeed,
     next_steps,
@@ -51,7 +51,7 @@ class StackOwner:
             self._cluster.loop, end_schedule(client, until - self._cluster.loop.now, _end_backups)
         )
         action_by_step = {"backed up": self.back_up, "restored": self.restore, "undone": self._undo}
-        missing = self._cluster.stories.missing("stack_backups")
+        missing = self._cluster.goals.missing("stack_backups")
         for step in next_steps(self._cluster, "stack_backups", rng, until):
             if step:
                 yield from wait_for(self._cluster, _is_running, timeout_s=2.0)

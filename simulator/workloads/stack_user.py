@@ -1,7 +1,7 @@
 """The base of the simulated users who each deploy one stack."""
 
 from simulator.invariants.rollbacks import check_deployment
-from simulator.workloads.pursuit import must_succeed
+from simulator.workloads.goal_steps import must_succeed
 from simulator.world import control
 from simulator.world.agent_checks import SECRET_MARK
 from simulator.world.cluster import Cluster

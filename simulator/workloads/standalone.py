@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from simulator.invariants import CheckedCluster
-from simulator.workloads.pursuit import next_steps
+from simulator.workloads.goal_steps import next_steps
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE
 from simulator.world.manager_host import ManagerHost

@@ -9,7 +9,7 @@ from simulator.invariants.volumes import ORDERS
 from simulator.violation import Violation
 from simulator.workloads import specs
 from simulator.workloads.client import Client
-from simulator.workloads.pursuit import HAS_EFFECT, must_succeed, next_steps, wait_for
+from simulator.workloads.goal_steps import HAS_EFFECT, must_succeed, next_steps, wait_for
 from simulator.world import control
 from simulator.world.loop import Wait, spawn
 from swarm import api

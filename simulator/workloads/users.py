@@ -7,8 +7,8 @@ from functools import partial
 
 from simulator.invariants.access import DOMAIN_RULE, STACKS, TEAM
 from simulator.workloads import specs
+from simulator.workloads.goal_steps import next_steps
 from simulator.workloads.probes import PRIVATE_TEXT, Probes
-from simulator.workloads.pursuit import next_steps
 from simulator.world import control
 from simulator.world.agent_checks import SECRET_MARK
 from simulator.world.cluster import Cluster
@@ -117,7 +117,7 @@ class Team:
         while racing:
             yield racing.pop()
         if isinstance((yield Wait(revocation.done)), control.Done):
-            self._cluster.stories.reach("users", "revoked")
+            self._cluster.goals.reach("users", "revoked")
             yield from self._write(user, *self._draw_request())
 
     def _hoard(self, user: api.Caller, stack_name: str, part: float) -> control.Steps:
@@ -180,7 +180,7 @@ class Team:
             outcome = yield Wait(one.done)
             if caller.user_id and not isinstance(outcome, control.NotKnown):
                 step = "deployed" if isinstance(outcome, control.Done) else "refused"
-                self._cluster.stories.reach("users", step)
+                self._cluster.goals.reach("users", step)
         return sent[0].done.value
 
 

@@ -36,7 +36,7 @@ def remove_volumes(caller: control.Caller, rng: random.Random) -> control.Steps:
             if place.name not in machine.containers.volumes:
                 removed.append(api.VolumeRemoval(name=place.name, node_id=place.node_id))
     if removed:
-        caller.cluster.stories.reach("volumes", "removed")
+        caller.cluster.goals.reach("volumes", "removed")
         request_id = f"forget.{caller.cluster.new_number()}"
         yield from caller.write(
             control.Change(

@@ -10,6 +10,7 @@ from simulator.scenario import Scenario, Streams
 from simulator.trace import Trace
 from simulator.world.ca import FIRST_ROOT
 from simulator.world.containers import Behaviour, Containers, Volume
+from simulator.world.coverage_goals import CoverageGoals
 from simulator.world.disk import Disk
 from simulator.world.load import Loads
 from simulator.world.loop import EPOCH_NS, Clock, Loop
@@ -18,7 +19,6 @@ from simulator.world.manager_host import ManagerHost
 from simulator.world.network import Network
 from simulator.world.repositories import Repositories
 from simulator.world.routers import Router
-from simulator.world.stories import Stories
 from swarm import api
 from swarm.manager.core.cluster.recovery import NewCluster
 from swarm.manager.core.consensus.consensus import AppliedEntry, Timing
@@ -66,7 +66,7 @@ class Cluster:
         self.starts: dict[str, str] = {}
         self.sent_at_by_request_id: dict[str, float] = {}
         self.repositories = Repositories()
-        self.stories = Stories(scenario.workloads)
+        self.goals = CoverageGoals(scenario.workloads)
         self.check_mutation = scenario.check_mutation
         self.timing = Timing(
             election_ticks=scenario.election_ticks,

@@ -15,7 +15,7 @@ def test_seed_passes(seed: int) -> None:
     check_seed_passes(seed)
 
 
-def test_clusters_without_faults_complete_the_stories() -> None:
+def test_clusters_without_faults_reach_their_goals() -> None:
     results = []
     for seed in range(10):
         workloads = draw_scenario(seed).workloads | {"updates"}
@@ -32,8 +32,8 @@ def test_clusters_without_faults_complete_the_stories() -> None:
 def test_report_names_the_step_that_is_missed_most() -> None:
     missed = ([], ["moved", "copied"], ["copied"])
     results = [Result(0, missed_steps={"transfers": steps}) for steps in missed]
-    assert list(runner.describe_stories(results)) == [
-        'transfers: the story was complete in 1 of 3 seeds, and 2 missed "copied"'
+    assert list(runner.describe_goals(results)) == [
+        'transfers: the goal was reached in 1 of 3 seeds, and 2 missed "copied"'
     ]
 
 

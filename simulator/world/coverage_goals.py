@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 # Maps each workload to its steps. A step is an outcome that a user sees, and not a request.
-STORIES = {
+STEPS_BY_WORKLOAD = {
     "scaling": ("scaled up", "scaled down"),
     "updates": ("updated",),
     "rollbacks": ("update failed", "rolled back"),
@@ -39,18 +39,18 @@ STORIES = {
 }
 
 
-class Stories:
+class CoverageGoals:
     def __init__(self, workloads: Collection[str]) -> None:
         self.missing_by_workload = {
-            name: list(steps) for name, steps in STORIES.items() if name in workloads
+            name: list(steps) for name, steps in STEPS_BY_WORKLOAD.items() if name in workloads
         }
 
     def reach(self, workload: str, step: str) -> None:
         """Record a step. It is ignored if the workload is switched off."""
-        assert step in STORIES[workload], f"{workload} has no step {step!r}"
+        assert step in STEPS_BY_WORKLOAD[workload], f"{workload} has no step {step!r}"
         if step in (missing := self.missing(workload)):
             missing.remove(step)
 
     def missing(self, workload: str) -> list[str]:
-        """Return the steps that haven't been reached, in the order of the story."""
+        """Return the steps that haven't been reached, in the order of the goal."""
         return self.missing_by_workload.get(workload, [])

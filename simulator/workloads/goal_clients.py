@@ -8,8 +8,8 @@ from simulator.invariants import CheckedCluster
 from simulator.violation import Violation
 from simulator.workloads import specs, volume_removal
 from simulator.workloads.client import RESERVED_PREFIX, Client
+from simulator.workloads.goal_steps import HAS_EFFECT, OVERTIME_S, running_tasks, wait_for
 from simulator.workloads.inspections import inspect_cluster
-from simulator.workloads.pursuit import HAS_EFFECT, OVERTIME_S, running_tasks, wait_for
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from swarm import api
@@ -31,14 +31,14 @@ CLIENT_WORKLOADS = (
 _CHANGING_NODES = ("drains", "rebalancing")
 
 
-class Finisher(Client):
-    """Finishes one workload's story with a small service that no other client changes."""
+class GoalClient(Client):
+    """Reaches one workload's goal with a small service that no other client changes."""
 
     def __init__(self, cluster: CheckedCluster, workload: str) -> None:
         super().__init__(cluster, _FIRST_CLIENT + CLIENT_WORKLOADS.index(workload))
         self._workload = workload
         self._switched_on = frozenset({workload})
-        self._missing = cluster.stories.missing(workload)
+        self._missing = cluster.goals.missing(workload)
         self._service_name = ""
         self.changes_nodes = workload in _CHANGING_NODES
         # The names of the volumes that were ever abandoned.
@@ -173,7 +173,7 @@ class Finisher(Client):
         if task.id not in disk.by_task:
             return
         if any(first.id in volume.rows for volume in disk.written_by(task.id)):
-            cluster.stories.reach("volumes", "inherited")
+            cluster.goals.reach("volumes", "inherited")
             return
         # Other users may have removed, restored or abandoned the volume.
         for name, volume in cluster.machine_of(first.node_id).containers.volumes.items():

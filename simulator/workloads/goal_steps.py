@@ -1,4 +1,4 @@
-"""Lets a simulated user work towards the steps that its story still lacks."""
+"""Lets a simulated user work towards the steps that its goal still lacks."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ HAS_EFFECT = "a request has the effect that its user asked for"
 # Users give up this long after the faults, because some clusters can never run their services.
 # A stack's transfers need this long, because managers limit the rate of each node's reports.
 OVERTIME_S = 35.0
-# While faults last, users leave their story this often and do something random.
+# While faults last, users leave their goal this often and do something random.
 _DETOUR_SHARE = 0.25
 _POLL_S = 0.2
 
 
 def next_steps(cluster: Cluster, workload: str, rng: random.Random, until: float) -> Iterator[str]:
     """Yield the first missing step, or "" for a random action. Those end at the time `until`."""
-    loop, missing = cluster.loop, cluster.stories.missing(workload)
+    loop, missing = cluster.loop, cluster.goals.missing(workload)
     while loop.now < until:
         yield missing[0] if missing and rng.random() >= _DETOUR_SHARE else ""
     while missing and loop.now < until + OVERTIME_S:
