@@ -1,4 +1,4 @@
-"""Checks users' rights and the audit log. It shares no code with `manager/core/requests/rights/`."""
+"""Checks users' rights and the audit log. It shares no code with the managers' checks."""
 
 from __future__ import annotations
 

@@ -1018,8 +1018,8 @@ class StepResult(_message.Message):
 
     @_builtins.property
     def awaited(self) -> Global___BackupBarrier:
-        """A step that waits at its barrier reports this under its id with the suffix ".barrier". It has the
-        stage that the step waits for, and the id of its pause while that lasts.
+        """A step that waits at its barrier reports this under its id with the suffix ".barrier". It has
+        the stage that the step waits for, and the id of its pause while that lasts.
         """
 
     def __init__(

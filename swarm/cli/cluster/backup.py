@@ -252,9 +252,9 @@ def _describe_restore(answer: api.RestoreResponse) -> None:
 
 def _describe_test_restore(client: Client) -> None:
     click.echo(
-        "This is a test restore. It only reads the backup targets, starts no job, tells no channel, "
-        "and can't reach the living cluster's nodes.\nBut your services do run here with their "
-        "real secrets. They can send mail, and reach whatever this machine can reach.\n"
+        "This is a test restore. It only reads the backup targets, starts no job, tells no "
+        "channel, and can't reach the living cluster's nodes.\nBut your services do run here with "
+        "their real secrets. They can send mail, and reach whatever this machine can reach.\n"
         "To end the test restore, run `swarmctl leave --force`."
     )
     services = (view.service for view in client.services.list())

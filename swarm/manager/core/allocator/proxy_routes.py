@@ -144,8 +144,8 @@ def _find_overlaps(own: Definition, holder: Held, host: str | None) -> Iterator[
             is_unasked = "priority" not in own.options and own.priority >= other.priority
             if is_unasked and theirs.covers(mine._replace(host=theirs.host)):
                 yield (
-                    f"its {own} would take {mine.prefix[:100]} from {_name(holder.spec)}. Give each "
-                    "alternative of its rule a Host, or set its priority."
+                    f"its {own} would take {mine.prefix[:100]} from {_name(holder.spec)}. Give "
+                    "each alternative of its rule a Host, or set its priority."
                 )
 
 

@@ -84,7 +84,7 @@ def suits_all(node: api.Node, demands: Iterable[Demand]) -> bool:
 
 
 def has_room_for_group(info: NodeInfo, demand: Demand, colocated: Colocated) -> bool:
-    """Return True if the task fits together with one task of each colocated service that isn't there."""
+    """Return True if the task fits together with one task of each absent colocated service."""
     absent = [demand, *(one for key, one in colocated.items() if key not in info.tasks_of)]
     total = Demand(
         nano_cpus=sum(one.nano_cpus for one in absent),

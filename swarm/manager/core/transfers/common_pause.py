@@ -1,7 +1,7 @@
 """Let the parts of a stack's backup show one instant (decision 82).
 
-Each part's step waits at a barrier, and the leader opens the barriers stage by stage. No part resumes
-before the leader has seen all of them paused. So all were paused when the leader made that
+Each part's step waits at a barrier, and the leader opens the barriers stage by stage. No part
+resumes before the leader has seen all of them paused. So all were paused when the leader made that
 decision, if each was still paused when it learned of it. Its agent checks that.
 
 No fault here leaves a task paused, because each node enforces `max-pause` by itself. A part that

@@ -1,7 +1,7 @@
 """Limit which transfers run at the same time, and say what the others wait for.
 
-The parts of a set wait for each other. So a set starts only if none of its parts has a conflict, and
-then all of them count as running. Otherwise two sets could each wait for the other.
+The parts of a set wait for each other. So a set starts only if none of its parts has a conflict,
+and then all of them count as running. Otherwise two sets could each wait for the other.
 """
 
 from __future__ import annotations

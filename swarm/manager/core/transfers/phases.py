@@ -170,9 +170,8 @@ def _find_error(ctx: PassContext, transfer: api.Transfer) -> str:
     if transfer.cancelled:
         return "A user has cancelled it."
     view = ctx.draft
-    return find_unmet_precondition(view, ctx.scheduler.nodes, transfer) or next(
-        _failures(view, transfer), ""
-    )
+    unmet = find_unmet_precondition(view, ctx.scheduler.nodes, transfer)
+    return unmet or next(_failures(view, transfer), "")
 
 
 def _results(view: View, transfer: api.Transfer) -> Iterator[tuple[str, api.StepResult]]:

@@ -135,9 +135,9 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         *_bind_mounts(run, inputs, rootfs),
     ]
     if run.keeps_files:
-        # Switch to the container's persistent rootfs only now, after new volumes have been populated
-        # from the unmodified image. The previous task may still be running in the persistent rootfs,
-        # and could swap a path for a symlink to host files during the copy.
+        # Switch to the container's persistent rootfs only now, after new volumes have been
+        # populated from the unmodified image. The previous task may still be running in the
+        # persistent rootfs, and could swap a path for a symlink to host files during the copy.
         unmount(rootfs)
         inputs.rootfs_store.mount(run.container_id, run.task_id, inputs.layers, rootfs)
     if run.container.init:

@@ -307,7 +307,7 @@ def _check_dev(rootfs: str) -> dict[str, Any]:
 
 
 def _rootfs_propagation(binds: Sequence[BindMount]) -> str:
-    """Return the propagation that the container's rootfs needs, so that its binds can have theirs."""
+    """Return the propagation that the rootfs needs, so that its binds can have theirs."""
     kinds = {bind.propagation.removeprefix("r") for bind in binds}
     return "shared" if "shared" in kinds else "rslave" if "slave" in kinds else ""
 

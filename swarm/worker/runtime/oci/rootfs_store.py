@@ -27,7 +27,8 @@ class RootfsStore:
     def mount(self, container_id: str, task_id: str, layers: list[Path], target: Path) -> None:
         """Mount a container's persistent rootfs at `target`, creating it if needed.
 
-        If the image's layers have changed, the container gets a new rootfs without its earlier files.
+        If the image's layers have changed, the container gets a new rootfs without its earlier
+        files.
         """
         key = "\0".join([container_id, *(layer.name for layer in layers)])
         folder = self._directory / hashlib.sha256(key.encode()).hexdigest()[:32]
