@@ -1,6 +1,7 @@
-"""Apply a person's edits of an exported Compose file to the deployed spec (decision 74).
+"""Apply a person's edits of an exported Compose file to the deployed spec.
 
 This is the three-way merge of `kubectl apply`. Whatever the edits don't touch stays as it is.
+See docs/design/monitoring.md.
 """
 
 from __future__ import annotations

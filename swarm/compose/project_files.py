@@ -1,7 +1,8 @@
-"""The rule that says what becomes of each relative path that a service mounts (decision 84).
+"""The rule that says what becomes of each relative path that a service mounts.
 
 Nodes don't have the project's files. So data is stored (persistent_paths.py), and the rest is sent.
 docs/reference/compose.md has the rule as a table. Paths are absolute, unless they are "short".
+See docs/design/deployments.md.
 """
 
 from __future__ import annotations

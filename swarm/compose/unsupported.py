@@ -1,8 +1,9 @@
 """Says which unsupported Compose keys are ignored, which get a warning, and which refuse the file.
 
 A key may be ignored only if that exposes no data or traffic, and lifts no limit. A key that is
-missing from these tables is refused, so a new key of the specification is safe (decision 53).
-The tables name nested keys with dots, and leave out the positions in lists.
+missing from these tables is refused, so a new key of the specification is safe
+(docs/design/deployments.md). The tables name nested keys with dots, and leave out the positions in
+lists.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The probes with which a joining node finds out whether it can be reached (decision 92).
+"""The probes with which a joining node finds out whether it can be reached (docs/design/nodes.md).
 
 The caller learns nothing about a probe that goes to another machine, and can't choose its bytes.
 So a join token isn't enough to scan or attack the manager's network.

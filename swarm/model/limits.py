@@ -305,7 +305,7 @@ IMAGES_PER_ARCHIVE_MAX = 1_000
 # The leader compares each name that a load or a build gives with the images of all services.
 IMAGE_NAMES_MAX = 1_000
 # Work that shows no progress and no failure counts as hung after this time. A slow machine can
-# need a minute to start one Python process (decision 89).
+# need a minute to start one Python process (docs/design/nodes.md).
 HANG_TIMEOUT_S = 300.0
 # A deployer's task keeps at most as much log as with Docker's driver `local`.
 DEPLOYER_LOG_OPTIONS_MAX = {"max-size": 20 << 20, "max-file": 5, "max-buffer-size": 4 << 20}

@@ -1,4 +1,4 @@
-"""Passes a worker's calls about its own containers on to its agent (decision 34)."""
+"""Passes a worker's calls about its own containers on to its agent (docs/design/containers.md)."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator

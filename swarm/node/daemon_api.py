@@ -173,7 +173,8 @@ class DaemonApi(DaemonServicer):
 class ControlOnSocket:
     """Serves the control API on a manager, and returns a helpful error on any other node.
 
-    On a worker, the agent answers callers that ask for the node's own containers (decision 34).
+    On a worker, the agent answers callers that ask for the node's own containers
+    (docs/design/containers.md).
     """
 
     def __init__(self, node: Node) -> None:

@@ -44,7 +44,7 @@ GRPC_SETTINGS = {
     # Hide gRPC's internal log messages, except for errors that explain a crash.
     "GRPC_VERBOSITY": "ERROR",
     # Disable gRPC's event engine, which wakes two extra threads for every message received and one
-    # for every message sent. See docs/decisions/0019-grpcs-older-pollers.md.
+    # for every message sent. See docs/design/raft.md.
     "GRPC_EXPERIMENTS": "-event_engine_client,-event_engine_listener",
 }
 """Default environment variables for gRPC, which reads them when it is imported."""

@@ -1,7 +1,7 @@
-"""Test that a joining node and a manager reach each other's advertised addresses (decision 92).
+"""Test that a joining node and a manager reach each other's advertised addresses.
 
 The node listens on the ports that it will need, and the manager sends a probe to each. This happens
-before the join, so a failure changes nothing in the cluster.
+before the join, so a failure changes nothing in the cluster. See docs/design/nodes.md.
 """
 
 import asyncio

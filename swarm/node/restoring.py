@@ -1,7 +1,7 @@
-"""Reads a cluster's backup from a file or from a target, for `cluster restore` (decision 83).
+"""Reads a cluster's backup from a file or from a target, for `cluster restore`.
 
 The images are stored before the cluster exists. So they need no agent, and a failure leaves no
-half-restored cluster.
+half-restored cluster. See docs/design/backups.md.
 """
 
 from __future__ import annotations

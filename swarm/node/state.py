@@ -96,7 +96,7 @@ class StateFolder:
         return state
 
     def load_volume_key(self, node_id: str) -> api.VolumeKey:
-        """Return the proof that this machine has its former node's volumes (decision 46).
+        """Return the proof that this machine has its former node's volumes (docs/design/data.md).
 
         Each new node id gets a new key, because the previous key is revealed to the managers.
         """

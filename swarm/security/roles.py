@@ -1,7 +1,7 @@
 """Identifies the caller of a gRPC method and checks its role.
 
 Each service provides a table of the roles that may call its methods. A stolen root key can sign any
-name and role, so the listener must also know the caller's key (decision 65).
+name and role, so the listener must also know the caller's key (docs/design/security.md).
 """
 
 import pwd

@@ -1,4 +1,4 @@
-"""Record the last hour of this node's resource usage (decision 71)."""
+"""Record the last hour of this node's resource usage (docs/design/monitoring.md)."""
 
 from __future__ import annotations
 

@@ -278,7 +278,9 @@ Global___VolumeBackup: _TypeAlias = VolumeBackup  # noqa: Y015
 
 @_typing.final
 class BackupPart(_message.Message):
-    """A stack's backup is a set of backups, with one part for each group of volumes (decision 82)."""
+    """A stack's backup is a set of backups, with one part for each group of volumes
+    (docs/design/backups.md).
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -123,7 +123,7 @@ Global___ClusterSecrets: _TypeAlias = ClusterSecrets  # noqa: Y015
 
 @_typing.final
 class FormerRoot(_message.Message):
-    """A root that has been replaced. Its private key is deleted (decision 65)."""
+    """A root that has been replaced. Its private key is deleted (docs/design/security.md)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -220,7 +220,9 @@ class Cluster(_message.Message):
     feature_level: _builtins.int
     """Features up to this level may be used. The leader raises it once all nodes report a higher one."""
     is_test_restore: _builtins.bool
-    """Set by `cluster restore --rehearse`. Such a cluster leaves the living one alone (decision 83)."""
+    """Set by `cluster restore --rehearse`. Such a cluster leaves the living one alone
+    (docs/design/backups.md).
+    """
     restored_from: _builtins.str
     """The id of the backup that this cluster was restored from. It lets the command continue."""
     @_builtins.property

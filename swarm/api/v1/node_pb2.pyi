@@ -319,7 +319,7 @@ Global___StorePosition: _TypeAlias = StorePosition  # noqa: Y015
 
 @_typing.final
 class VolumeMark(_message.Message):
-    """The part of a VolumeRecord that the volume's node keeps on its own disk (decision 80)."""
+    """The part of a VolumeRecord that the volume's node keeps on its own disk (docs/design/data.md)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -340,7 +340,7 @@ class VolumeRecord(_message.Message):
     """True once a task has found the volume on the node's disk. No agent creates it empty again."""
     service_id: _builtins.str
     """The service and slot that have created an anonymous volume. If that service is removed, the
-    volume belongs to the next service of the same name (decision 79).
+    volume belongs to the next service of the same name (docs/design/data.md).
     """
     service_name: _builtins.str
     stack: _builtins.str

@@ -1,4 +1,4 @@
-"""Compute the digest of everything that determines a build (decision 44)."""
+"""Compute the digest of everything that determines a build (docs/design/images.md)."""
 
 from __future__ import annotations
 

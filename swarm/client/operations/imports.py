@@ -1,8 +1,9 @@
-"""Fill new volumes with a project's files, before any of its services starts (decision 84).
+"""Fill new volumes with a project's files, before any of its services starts.
 
 A one-off container mounts the volumes, and receives the files as `cp` sends them. Until the files
 are durable, a volume has a definition with IMPORTING_LABEL, which stops every deployment. The
 label's value is the import's token. A later import of the same volume replaces an unfinished one.
+See docs/design/deployments.md.
 """
 
 from __future__ import annotations

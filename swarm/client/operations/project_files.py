@@ -1,4 +1,7 @@
-"""Turn the relative paths of a Compose project into secrets and volumes (decision 84)."""
+"""Turn the relative paths of a Compose project into secrets and volumes.
+
+See docs/design/deployments.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Build the images of a Compose project, or reuse those with the same inputs (decision 44)."""
+"""Build the images of a Compose project, or reuse those with the same inputs.
+
+See docs/design/images.md.
+"""
 
 from __future__ import annotations
 

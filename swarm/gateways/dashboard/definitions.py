@@ -1,4 +1,7 @@
-"""Read the Compose files that people paste, and let them edit what a stack runs (decision 74)."""
+"""Read the Compose files that people paste, and let them edit what a stack runs.
+
+See docs/design/monitoring.md.
+"""
 
 from __future__ import annotations
 

@@ -46,7 +46,8 @@ _NOUNS = (
     secrets_configs, networks, images, registries, logs,
 )  # fmt: skip
 ROUTES = tuple(route for noun in _NOUNS for route in noun.ROUTES)
-# A worker answers these routes for its own containers, networks and volumes (decision 34).
+# A worker answers these routes for its own containers, networks and volumes
+# (docs/design/containers.md).
 _LOCAL_PATHS = (
     "/containers/json", "/containers/{id}/json", "/containers/{id}/logs", "/containers/{id}/top",
     "/containers/{id}/stats", "/containers/{id}/exec", "/exec/{id}/start",

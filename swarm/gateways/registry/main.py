@@ -1,6 +1,6 @@
 """Runs the cluster's registry in a child process of a manager's swarmd.
 
-See docs/decisions/0026-a-registry-in-front-of-the-image-store.md.
+See docs/design/images.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Control API methods that replace the cluster's root (decision 65)."""
+"""Control API methods that replace the cluster's root (docs/design/security.md)."""
 
 import time
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""Applies users' rights to every call of the control API (decision 63).
+"""Applies users' rights to every call of the control API (docs/design/security.md).
 
 The socket, TLS and `Control.Calls` all reach the API's methods through `GuardedControl`. It decides
 nothing itself, and asks `core/requests/rights/`. Changes are checked once more, in

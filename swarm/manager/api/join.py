@@ -115,7 +115,7 @@ class JoinApi(ControlRequests, JoinServicer):
     async def RenewCertificate(  # type: ignore[override]
         self, request: api.RenewCertificateRequest, context: Context
     ) -> api.RenewCertificateResponse:
-        """Certify the key that has signed the request, if it is a node's (decision 88).
+        """Certify the key that has signed the request, if it is a node's (docs/design/security.md).
 
         A replayed request does no harm, because a certificate is useless without its key.
         """

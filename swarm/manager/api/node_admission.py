@@ -1,4 +1,7 @@
-"""Admits a node to a manager's port by its key and by its role in the store (decision 65)."""
+"""Admits a node to a manager's port by its key and by its role in the store.
+
+See docs/design/security.md.
+"""
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

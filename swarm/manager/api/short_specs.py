@@ -1,4 +1,7 @@
-"""Shortens large specs in the limited sockets' lists, so that none blinds a proxy (decision 95)."""
+"""Shortens large specs in the limited sockets' lists, so that none blinds a proxy.
+
+See docs/design/security.md.
+"""
 
 import re
 from collections import defaultdict

@@ -1,7 +1,7 @@
 """The backup file format: a snapshot of the store and an image archive, under a passphrase.
 
 A backup must be usable after the manager and its key are lost, so its key is derived from a
-passphrase with scrypt (see docs/decisions).
+passphrase with scrypt (docs/design/raft.md).
 
 A 48-byte header is followed by frames of kind, length and ciphertext. Each frame is authenticated
 with the header and its position, and the last one is marked. Missing, reordered or foreign frames

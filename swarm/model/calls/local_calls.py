@@ -1,4 +1,7 @@
-"""The calls of the control API that a worker answers for its own containers (decision 34)."""
+"""The calls of the control API that a worker answers for its own containers.
+
+See docs/design/containers.md.
+"""
 
 # A client sends this gRPC header if it accepts an answer that covers only one node.
 ACCEPTS_LOCAL = "swarm-accepts-local"

@@ -1,4 +1,7 @@
-"""The cluster's root certificates, and the nodes that a rotation waits for (decision 65)."""
+"""The cluster's root certificates, and the nodes that a rotation waits for.
+
+See docs/design/security.md.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,8 @@ from swarm import api
 # returns the new one in the trailer.
 ROOT_HEADER = "swarm-root"
 NEW_ROOT_TRAILER = "swarm-new-root-bin"
-# Such a client also gets the managers' current addresses, separated by commas (decision 88).
+# Such a client also gets the managers' current addresses, separated by commas
+# (docs/design/security.md).
 MANAGERS_TRAILER = "swarm-managers-bin"
 
 _PEM_END = b"-----END CERTIFICATE-----\n"

@@ -1,4 +1,4 @@
-"""Feature levels, which keep new features off until all nodes have them (decision 91).
+"""Feature levels, which keep new features off until all nodes have them (docs/design/upgrades.md).
 
 Each node reports the level of its software. The cluster's level follows the lowest of them, and
 never falls. etcd's cluster version and CockroachDB's version gates work in the same way.

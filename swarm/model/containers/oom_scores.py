@@ -1,4 +1,4 @@
-"""Decides whom the kernel kills first when the machine runs out of memory (decision 89).
+"""Decides whom the kernel kills first when the machine runs out of memory (docs/design/nodes.md).
 
 The kernel adds a process's `oom_score_adj` to the thousandths of all memory and swap that it uses,
 and kills the process with the highest sum.

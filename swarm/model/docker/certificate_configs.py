@@ -1,4 +1,7 @@
-"""The configs that clients of `docker-certificates.sock` may read and change (decision 32)."""
+"""The configs that clients of `docker-certificates.sock` may read and change.
+
+See docs/design/containers.md.
+"""
 
 from swarm import api
 from swarm.model.docker.json_values import ForbiddenError

@@ -1,4 +1,4 @@
-"""The routes and fields of Docker's API that the limited sockets show (decision 32).
+"""The routes and fields of Docker's API that the limited sockets show (docs/design/containers.md).
 
 Proxies and monitors need names, labels, addresses and states. People put passwords into most other
 fields, such as commands, health checks and the options of drivers. Error messages can quote these

@@ -1,4 +1,4 @@
-"""Read the conditions that a node reports, such as a full disk (decision 47)."""
+"""Read the conditions that a node reports, such as a full disk (docs/design/nodes.md)."""
 
 from swarm import api
 from swarm.model.docker.enum_names import CONDITION_KIND

@@ -1,4 +1,7 @@
-"""The shape of the usage history that agents keep and managers add up (decision 71)."""
+"""The shape of the usage history that agents keep and managers add up.
+
+See docs/design/monitoring.md.
+"""
 
 # A measurement costs little, but an answer carries the whole history of each service.
 USAGE_STEP_S = 30

@@ -21,7 +21,7 @@ TMPFS_MODE = 0o1777
 LOG_DRIVER = "json-file"
 
 TASK_HISTORY_LIMIT = 5
-HEARTBEAT_PERIOD_NS = NS_PER_SECOND  # Docker Swarm has 5 s (decision 5).
+HEARTBEAT_PERIOD_NS = NS_PER_SECOND  # Docker Swarm has 5 s (docs/design/nodes.md).
 CERTIFICATE_EXPIRY_NS = 90 * 24 * NS_PER_HOUR
 SNAPSHOT_INTERVAL = 10_000
 

@@ -2,7 +2,8 @@
 
 Two times matter. A task passes its trial by running for the service's `--update-monitor`, which
 proves a release. A replica's failures are forgotten once a task has also run for
-`RECOVERED_AFTER_NS`, which ends a problem. Nothing here decides what runs (decision 78).
+`RECOVERED_AFTER_NS`, which ends a problem. Nothing here decides what runs
+(docs/design/deployments.md).
 """
 
 from __future__ import annotations

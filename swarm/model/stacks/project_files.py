@@ -1,6 +1,7 @@
-"""The names and labels with which a Compose project's files are kept in the cluster (decision 84).
+"""The names and labels with which a Compose project's files are kept in the cluster.
 
 A file that is sent is a secret of its stack. A path whose data is stored is a volume.
+See docs/design/deployments.md.
 """
 
 from __future__ import annotations

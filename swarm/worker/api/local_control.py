@@ -1,7 +1,7 @@
-"""The part of the control API that an agent serves for its own containers (decision 34).
+"""The part of the control API that an agent serves for its own containers.
 
 The answers look like those of a cluster with one node. They come from the agent's tasks and its
-runtime, so they need no manager. Only swarmd calls these methods.
+runtime, so they need no manager. Only swarmd calls these methods. See docs/design/containers.md.
 """
 
 # pyright: reportIncompatibleMethodOverride=false

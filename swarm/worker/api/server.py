@@ -1,4 +1,4 @@
-"""The gRPC server on which an agent answers managers and other nodes (decision 77)."""
+"""The gRPC server on which an agent answers managers and other nodes (docs/design/nodes.md)."""
 
 import inspect
 import logging

@@ -1,1 +1,4 @@
-"""Builds images with the BuildKit inside a Docker engine (decision 85). Start at node.py."""
+"""Builds images with the BuildKit inside a Docker engine. Start at node.py.
+
+See docs/design/images.md.
+"""

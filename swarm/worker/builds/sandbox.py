@@ -1,7 +1,7 @@
-"""Runs the builder in a container of its own, and each RUN step in another one (decision 37).
+"""Runs the builder in a container of its own, and each RUN step in another one.
 
 The builder is root, and a Dockerfile chooses the paths and URLs that it opens. In its sandbox it
-sees only the machine's programs and certificates, and its own storage.
+sees only the machine's programs and certificates, and its own storage. See docs/design/images.md.
 """
 
 from __future__ import annotations

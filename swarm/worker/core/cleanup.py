@@ -1,4 +1,4 @@
-"""Decide what a node removes when its disk fills up (decision 48).
+"""Decide what a node removes when its disk fills up (docs/design/nodes.md).
 
 An image is identified by its keys, which are digests and names (see `image_key`). The managers say
 which keys no service or rollback needs. No function here ever chooses a volume.

@@ -1,4 +1,4 @@
-"""Turn the agent's measurements into the conditions that its node reports (decision 47).
+"""Turn the agent's measurements into the conditions that its node reports (docs/design/nodes.md).
 
 The managers store every change of a condition. So a message names a limit instead of a measured
 value, and a condition ends only after the node has been well within that limit for a while.

@@ -1,8 +1,9 @@
-"""Decide when a machine that shuts down stops its tasks, and when it may go off (decision 86).
+"""Decide when a machine that shuts down stops its tasks, and when it may go off.
 
 The agent reports the shutdown as a condition. The managers then evict its tasks as in a drain, so
 other nodes stop sending requests first. The agent stops the remaining tasks itself, because a
 shutdown must also work without managers. See also the kubelet's graceful node shutdown.
+See docs/design/nodes.md.
 """
 
 from __future__ import annotations

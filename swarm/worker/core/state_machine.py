@@ -49,7 +49,7 @@ from swarm.worker.runtime.driver import Found
 TASK = "task"
 REVISION = "revision"
 MANAGERS = "managers"  # This database row holds the last known list of managers.
-MARKS = "marks"  # This database row says which of the node's volumes count (decision 80).
+MARKS = "marks"  # This database row says which of the node's volumes count (docs/design/data.md).
 BOOT = "boot"  # This database row names the boot in which the stored tasks were last seen.
 POSITION = "position"  # This database row holds the version of the last applied task assignments.
 

@@ -1,7 +1,8 @@
-"""The last hour of this node's resource usage, for the machine and for each service (decision 71).
+"""The last hour of this node's resource usage, for the machine and for each service.
 
 Time is divided into steps, and each series has one point per step. A later reading in the same step
 replaces that step's point. All times are seconds on a clock that never jumps.
+See docs/design/monitoring.md.
 """
 
 from __future__ import annotations

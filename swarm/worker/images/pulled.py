@@ -1,7 +1,7 @@
 """Pull the images of this node's tasks, or copy them from other nodes if the registry fails.
 
 A node keeps the registry's manifests with each pulled image. They prove to other nodes that its
-copy is the image with the requested digest (decision 52).
+copy is the image with the requested digest (docs/design/images.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The entry point of the DNS server's process, which outlives the agent (decision 38).
+"""The entry point of the DNS server's process, which outlives the agent (docs/design/networks.md).
 
 Usage: `python -m swarm.worker.network.dns_main PREFIX UDP TCP MARKER`. PREFIX starts the path of
 each task's network namespace, and the other arguments are file descriptors. The agent sends changes

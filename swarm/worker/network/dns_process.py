@@ -1,4 +1,4 @@
-"""Start the DNS server's process, and keep its names up to date (decision 38).
+"""Start the DNS server's process, and keep its names up to date (docs/design/networks.md).
 
 The process outlives the agent. The next agent starts its own, which takes over the address.
 """

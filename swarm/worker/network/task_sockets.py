@@ -1,7 +1,7 @@
 """Sockets in tasks' network namespaces, for a process that gives up root's rights.
 
 Entering a namespace needs CAP_SYS_ADMIN. A forked helper keeps it, and does nothing else than
-create TCP and UDP sockets in the namespaces of this node's tasks (decision 50).
+create TCP and UDP sockets in the namespaces of this node's tasks (docs/design/networks.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Pauses the tasks that write to some volumes, while a snapshot is completed (decision 61)."""
+"""Pauses the tasks that write to some volumes, while a snapshot is completed.
+
+See docs/design/backups.md.
+"""
 
 from __future__ import annotations
 

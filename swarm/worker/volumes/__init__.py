@@ -1,1 +1,1 @@
-"""Copies of volumes: snapshots, backups and moves (decision 60)."""
+"""Copies of volumes: snapshots, backups and moves (docs/design/data.md)."""

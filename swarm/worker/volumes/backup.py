@@ -1,4 +1,4 @@
-"""The steps that back up volumes and download a backup (decision 61)."""
+"""The steps that back up volumes and download a backup (docs/design/backups.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lets a part of a stack's backup wait for the other parts (decision 82)."""
+"""Lets a part of a stack's backup wait for the other parts (docs/design/backups.md)."""
 
 from __future__ import annotations
 

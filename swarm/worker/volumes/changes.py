@@ -1,7 +1,8 @@
-"""Finds the files of a volume that may have changed since the previous pass (decision 61).
+"""Finds the files of a volume that may have changed since the previous pass.
 
 rsync's own test, a file's size and mtime, misses writes. This module runs in the sandbox, and
 imports little, because tasks are paused or stopped while it starts. `passes.py` starts it.
+See docs/design/backups.md.
 """
 
 # ruff: noqa: PTH116, PTH123 - pathlib is slow to import

@@ -1,4 +1,4 @@
-"""The folders of transfers on this node, and how they become volumes (decision 62).
+"""The folders of transfers on this node, and how they become volumes (docs/design/data.md).
 
 The runtime's spare folder is on the same file system as its volumes, and holds these paths:
 

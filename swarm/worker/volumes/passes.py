@@ -1,4 +1,4 @@
-"""The part of a pass over a volume that snapshots and moves share (decision 61)."""
+"""The part of a pass over a volume that snapshots and moves share (docs/design/backups.md)."""
 
 from __future__ import annotations
 

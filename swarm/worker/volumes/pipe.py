@@ -1,4 +1,4 @@
-"""The calling end of pipes to another node (decision 62).
+"""The calling end of pipes to another node (docs/design/data.md).
 
 A sandboxed program connects to a unix socket. A child process of the agent, which runs this module,
 turns each connection into a call of `VolumePeer.Pipe`. The child gets the node's key on stdin, and

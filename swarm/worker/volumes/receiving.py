@@ -1,4 +1,7 @@
-"""The receiving end of pipes, which runs rsync or sftp-server for another node (decision 62)."""
+"""The receiving end of pipes, which runs rsync or sftp-server for another node.
+
+See docs/design/data.md.
+"""
 
 from __future__ import annotations
 

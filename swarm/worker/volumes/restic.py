@@ -1,4 +1,7 @@
-"""Runs restic on one repository, in the sandbox (decision 61). It needs restic 0.14 or later."""
+"""Runs restic on one repository, in the sandbox. It needs restic 0.14 or later.
+
+See docs/design/backups.md.
+"""
 
 from __future__ import annotations
 

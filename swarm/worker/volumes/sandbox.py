@@ -1,4 +1,4 @@
-"""Runs the programs that read a volume or talk to a peer in bubblewrap (decision 61).
+"""Runs the programs that read a volume or talk to a peer in bubblewrap (docs/design/backups.md).
 
 A task controls the links and devices in its volume, and a peer controls its stream. So a program
 sees only the machine's software and the folders of one transfer. It has neither /dev nor /proc,

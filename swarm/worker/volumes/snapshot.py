@@ -1,4 +1,7 @@
-"""Copies volumes as they are at one instant, with a short pause of their tasks (decision 61)."""
+"""Copies volumes as they are at one instant, with a short pause of their tasks.
+
+See docs/design/backups.md.
+"""
 
 from __future__ import annotations
 

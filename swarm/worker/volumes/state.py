@@ -1,4 +1,7 @@
-"""Backs up a cluster's state and images to a target, and downloads them again (decision 83)."""
+"""Backs up a cluster's state and images to a target, and downloads them again.
+
+See docs/design/backups.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Carries out the steps of transfers, and reports each one's end exactly once (decision 60)."""
+"""Carries out the steps of transfers, and reports each one's end exactly once.
+
+See docs/design/data.md.
+"""
 
 from __future__ import annotations
 

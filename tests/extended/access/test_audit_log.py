@@ -1,4 +1,7 @@
-"""Each change has exactly one audit record, on every manager and in a backup (decision 63)."""
+"""Each change has exactly one audit record, on every manager and in a backup.
+
+See docs/design/security.md.
+"""
 
 import json
 from concurrent.futures import ThreadPoolExecutor

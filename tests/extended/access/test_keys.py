@@ -1,4 +1,7 @@
-"""The root is replaced while everything runs, and a stolen manager is locked out (decision 65)."""
+"""The root is replaced while everything runs, and a stolen manager is locked out.
+
+See docs/design/security.md.
+"""
 
 import json
 import shlex

@@ -1,4 +1,7 @@
-"""Removing a user ends its writes and streams, also when managers fail (decision 63)."""
+"""Removing a user ends its writes and streams, also when managers fail.
+
+See docs/design/security.md.
+"""
 
 import sys
 from collections.abc import Iterator

@@ -1,4 +1,7 @@
-"""A deployer of `shop` and a viewer work next to the admin's stack `bank` (decision 64)."""
+"""A deployer of `shop` and a viewer work next to the admin's stack `bank`.
+
+See docs/design/security.md.
+"""
 
 import json
 import shlex

@@ -438,7 +438,7 @@ class Story(RuleBasedStateMachine):
     @command(node=WORKER)
     def leave_and_join(self, node):
         self.world.rejoin(node)
-        # Decision 80 promises nothing for a node that has joined after the backup.
+        # docs/design/data.md promises nothing for a node that has joined after the backup.
         self.world.wait(1)
         self.cluster_backups.clear()
 

@@ -1,1 +1,4 @@
-"""Stacks that come with swarmctl (decision 94). known.py lists them, and addon.py prepares one."""
+"""Stacks that come with swarmctl. known.py lists them, and addon.py prepares one.
+
+See docs/design/deployments.md.
+"""

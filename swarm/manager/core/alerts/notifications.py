@@ -1,4 +1,4 @@
-"""Decide when a channel gets a message, and what it says (decision 59).
+"""Decide when a channel gets a message, and what it says (docs/design/monitoring.md).
 
 A channel's row holds the problems that it was told about. A message is the difference between those
 and the current problems. The row changes only after the message was sent, so a new leader repeats a

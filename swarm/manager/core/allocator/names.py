@@ -1,4 +1,4 @@
-"""Gives a name on a network to the stack that had it first (decision 95)."""
+"""Gives a name on a network to the stack that had it first (docs/design/security.md)."""
 
 from swarm import api
 from swarm.manager.core.store import View

@@ -1,4 +1,4 @@
-"""Keep one stack's Traefik labels from breaking the routes of another (decision 93).
+"""Keep one stack's Traefik labels from breaking the routes of another (docs/design/networks.md).
 
 These rules apply to admins too. `rights/proxy_labels.py` has the further rules for deployers.
 """

@@ -1,4 +1,4 @@
-"""Replaces the cluster's root certificate in two steps (decision 65).
+"""Replaces the cluster's root certificate in two steps (docs/design/security.md).
 
 1. A request stores a new root and new join tokens. Nodes trust the old and the new root, and renew
    their certificates (`validate/roots.py`).

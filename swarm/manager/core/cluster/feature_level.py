@@ -1,4 +1,4 @@
-"""Raise the cluster's feature level once all nodes are upgraded (decision 91)."""
+"""Raise the cluster's feature level once all nodes are upgraded (docs/design/upgrades.md)."""
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext

@@ -1,4 +1,4 @@
-"""Find DNS names that several stacks use on one network (decision 50)."""
+"""Find DNS names that several stacks use on one network (docs/design/networks.md)."""
 
 from collections.abc import Iterator, Sequence
 

@@ -1,4 +1,4 @@
-"""Transactions that start, stop and kill containers (decision 42).
+"""Transactions that start, stop and kill containers (docs/design/containers.md).
 
 Each request is one transaction. Agents and `orchestrator/containers.py` do the rest.
 """

@@ -1,7 +1,7 @@
-"""Warn if a service mounts Docker's socket on a worker, where it shows one node (decision 34).
+"""Warn if a service mounts Docker's socket on a worker, where it shows one node.
 
 The scheduler prefers a manager for such a service (see scheduler/colocation.py). A global service
-gets no warning, because each of its tasks is meant for its own node.
+gets no warning, because each of its tasks is meant for its own node. See docs/design/containers.md.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
-"""Choose one of the backups that a repository lists, or make the user choose (decision 81).
+"""Choose one of the backups that a repository lists, or make the user choose.
 
 Nodes write the times in a repository, and so does any copy of the cluster. So the newest time
-doesn't say which backup is the latest. The managers' record does.
+doesn't say which backup is the latest. The managers' record does. See docs/design/backups.md.
 """
 
 from collections.abc import Collection, Sequence

@@ -1,4 +1,7 @@
-"""Validate requests to restore all volumes of a stack, and to undo that (decision 82)."""
+"""Validate requests to restore all volumes of a stack, and to undo that.
+
+See docs/design/backups.md.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

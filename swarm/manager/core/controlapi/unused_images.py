@@ -1,4 +1,7 @@
-"""Answer a node that is short of disk space, and say which images it may delete (decision 48)."""
+"""Answer a node that is short of disk space, and say which images it may delete.
+
+See docs/design/nodes.md.
+"""
 
 from collections.abc import Iterable
 

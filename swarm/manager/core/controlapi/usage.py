@@ -1,4 +1,7 @@
-"""Choose the nodes to ask for their usage history, and add up their answers (decision 71)."""
+"""Choose the nodes to ask for their usage history, and add up their answers.
+
+See docs/design/monitoring.md.
+"""
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Refuse a transaction after which a service would no longer see its data (decision 79).
+"""Refuse a transaction after which a service would no longer see its data (docs/design/data.md).
 
 The check reads the finished transaction, so it covers every command and client. A service that has
 written nothing costs one lookup.

@@ -1,7 +1,7 @@
 """Keep the rows of the routing table in topics, so that an agent gets only what it has missed.
 
 Each network is a topic, and one more topic goes to every node. A topic keeps its rows in the order
-of their last change, each with the store's version at that time (decision 67).
+of their last change, each with the store's version at that time (docs/design/networks.md).
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""Choose the number of replicas from the CPU time that a service's tasks use (decision 57).
+"""Choose the number of replicas from the CPU time that a service's tasks use.
 
 The rules follow Kubernetes' HorizontalPodAutoscaler. The samples stay in the leader's memory, and
 only the result is stored, in `Service.scaled_replicas`.
 
 Unlike there, a replica whose task has failed counts with the load that this task last had. An
 overloaded service could otherwise never grow, because its tasks die before their warm-up ends.
+See docs/design/deployments.md.
 """
 
 from __future__ import annotations

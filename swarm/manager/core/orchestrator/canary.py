@@ -1,7 +1,7 @@
 """Canaries: an update replaces a few replicas, and then waits until it is promoted or aborted.
 
 `Service.canary` names these replicas, so a new leader and a lost node change nothing. The request
-that changes the service begins the canary (allocator/revision.py). See decision 56.
+that changes the service begins the canary (allocator/revision.py). See docs/design/deployments.md.
 """
 
 from __future__ import annotations

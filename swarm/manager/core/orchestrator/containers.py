@@ -1,6 +1,7 @@
-"""Finish a container's start or kill, whether or not its client is still there (decision 42).
+"""Finish a container's start or kill, whether or not its client is still there.
 
 The request leaves `Service.transition` in the store, so a new leader can finish it too.
+See docs/design/containers.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A node keeps its replicas as long as it is ready. New replicas go to nodes that already have the
 image, and are otherwise spread by rendezvous hashing. A new image also makes old dangling ones
-expire, or daily builds would pile up in the store and in its backups (decision 88).
+expire, or daily builds would pile up in the store and in its backups (docs/design/images.md).
 """
 
 from __future__ import annotations

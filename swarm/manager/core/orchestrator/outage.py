@@ -1,4 +1,4 @@
-"""Keep the tasks of a down node until their replacements have a node (decision 49).
+"""Keep the tasks of a down node until their replacements have a node (docs/design/nodes.md).
 
 Such a task is stranded (see `slot.stranded_task`), and its replacement names it in
 `Task.stranded_id`. The scheduler stops the stranded task when it assigns the replacement. If the

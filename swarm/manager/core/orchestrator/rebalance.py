@@ -1,7 +1,7 @@
-"""Spread the tasks of services again after a node has joined or returned (decision 58).
+"""Spread the tasks of services again after a node has joined or returned.
 
 A move is a step of a rolling drain, so the old task stops only after the new one is running. Each
-move makes the spread strictly better, so moves come to an end.
+move makes the spread strictly better, so moves come to an end. See docs/design/scheduling.md.
 """
 
 from __future__ import annotations

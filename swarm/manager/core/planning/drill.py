@@ -1,4 +1,4 @@
-"""Implement `drill`: predict what the loss of nodes would break (decision 54).
+"""Implement `drill`: predict what the loss of nodes would break (docs/design/scheduling.md).
 
 Each loss marks its nodes as down in a copy of the store, and lets the real reconciler react.
 Ganeti's N+1 check (hcheck) answers the same question for virtual machines.

@@ -1,4 +1,4 @@
-"""Rank all nodes for a service revision that has spread preferences (decision 14).
+"""Rank all nodes for a service revision that has spread preferences (docs/design/scheduling.md).
 
 The tasks are first balanced across label values, and then placed in the order of `sample.py`.
 Rankings are cached as heaps, so placing one more task only revisits the nodes that have changed.

@@ -1,8 +1,8 @@
-"""Place tasks on the best nodes of a sample, so that a large cluster costs no more (decision 69).
+"""Place tasks on the best nodes of a sample, so that a large cluster costs no more.
 
 As in SwarmKit's scheduler.go, nodes on which the revision keeps failing come last. Before them
 come nodes that a condition tells us to avoid. The others are ordered by how many of the service's
-tasks they run, then by total task count, then by age.
+tasks they run, then by total task count, then by age. See docs/design/scheduling.md.
 """
 
 import heapq

@@ -1,4 +1,4 @@
-"""Counts how much each stack claims of the things that all stacks share (decision 95).
+"""Counts how much each stack claims of the things that all stacks share (docs/design/security.md).
 
 A service claims the most that it can come to use without another request. So autoscaling,
 schedules and automatic rollbacks need no check of their own.

@@ -1,1 +1,1 @@
-"""Back up, restore and move volumes (decision 60). Start at phases.py."""
+"""Back up, restore and move volumes (docs/design/data.md). Start at phases.py."""

@@ -1,4 +1,4 @@
-"""Let the parts of a stack's backup show one instant (decision 82).
+"""Let the parts of a stack's backup show one instant (docs/design/backups.md).
 
 Each part's step waits at a barrier, and the leader opens the barriers stage by stage. No part
 resumes before the leader has seen all of them paused. So all were paused when the leader made that

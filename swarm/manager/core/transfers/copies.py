@@ -1,7 +1,8 @@
 """The rules of `volume create --from`, which copies data into a new volume on the same node.
 
 A service that wrote to the original after the copy would lose those writes when it gets the new
-volume. So the transaction that ends a copy also scales the original's writers to 0 (decision 79).
+volume. So the transaction that ends a copy also scales the original's writers to 0
+(docs/design/data.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Delete the anonymous volumes that belong to no service (decision 79).
+"""Delete the anonymous volumes that belong to no service (docs/design/data.md).
 
 This is the only way in which a volume is deleted without a command about data. Its node first
 deletes it if it is empty. Otherwise it stays for a week. The record goes once the node confirms.

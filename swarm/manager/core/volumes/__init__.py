@@ -1,1 +1,1 @@
-"""Where the data is, and who may write to it (decision 46)."""
+"""Where the data is, and who may write to it (docs/design/data.md)."""

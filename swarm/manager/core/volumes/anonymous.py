@@ -1,4 +1,4 @@
-"""Say whose an anonymous volume is, and what users call it (decision 79).
+"""Say whose an anonymous volume is, and what users call it (docs/design/data.md).
 
 The volume belongs to the service that has created it. If that service is removed, the next service
 of the same name inherits it. Ownership is derived, so no request has to hand a volume over.

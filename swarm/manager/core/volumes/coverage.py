@@ -1,4 +1,4 @@
-"""Say whether data has a recent backup that we can reach (decision 81).
+"""Say whether data has a recent backup that we can reach (docs/design/backups.md).
 
 `volume ls`, the drill, the problems, the metrics and the dashboard all show this answer.
 """

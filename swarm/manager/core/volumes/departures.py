@@ -1,6 +1,7 @@
 """Remember that a replica has left a volume, because it has run with another one at that path.
 
-Its newest writes are then in the other volume, so only a user may send it back (decision 79).
+Its newest writes are then in the other volume, so only a user may send it back
+(docs/design/data.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a restore or a move means for the tasks on its volumes (decision 60).
+"""What a restore or a move means for the tasks on its volumes (docs/design/data.md).
 
 A transfer *locks* its volumes while it replaces them. Their tasks are evicted, and the replacements
 get no node until the transfer has ended. They then start wherever the records say that the data is.

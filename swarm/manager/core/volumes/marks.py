@@ -1,7 +1,8 @@
 """Let nodes remember which of their volumes count, for managers that return to an older state.
 
 Each node stores marks, which summarize its volume records. After a recovery, the leader reads each
-node's marks once. Workers aren't trusted, so a mark can only make a user choose (decision 80).
+node's marks once. Workers aren't trusted, so a mark can only make a user choose
+(docs/design/data.md).
 """
 
 from __future__ import annotations

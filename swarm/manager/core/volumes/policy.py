@@ -1,4 +1,4 @@
-"""Which data is backed up, where to and when (decision 81).
+"""Which data is backed up, where to and when (docs/design/backups.md).
 
 The cluster's default target answers this for all volumes. A service's labels make exceptions.
 """

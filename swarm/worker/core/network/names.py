@@ -1,6 +1,7 @@
-"""DNS records for services and tasks, and the choice between records of one name (decision 50).
+"""DNS records for services and tasks, and the choice between records of one name.
 
 Each record belongs to a network and is visible only to the tasks attached to that network.
+See docs/design/networks.md.
 """
 
 from __future__ import annotations

@@ -290,7 +290,7 @@ table {host_table(mark)} {{
   # The machine's own clients use the router too, because the proxy ends with the agent.
   chain in_from_machine {{
     type nat hook output priority -100;
-    # Loopback addresses can't leave the machine's namespace (decision 89).
+    # Loopback addresses can't leave the machine's namespace (docs/design/networks.md).
     ip daddr 127.0.0.0/8 return
     ip saddr 127.0.0.0/8 return
     udp dport {tunnel_ports} return
@@ -312,7 +312,8 @@ table {host_table(mark)} {{
     udp dport {vxlan_port} ip saddr != @machines drop
     udp dport {vxlan_port} ip6 saddr != @machines6 drop
   }}
-  # gRPC can't limit the handshakes of one address, and each of them takes memory (decision 40).
+  # gRPC can't limit the handshakes of one address, and each of them takes memory
+  # (docs/design/security.md).
   chain limit_callers {{
     type filter hook input priority filter;
     tcp dport != @grpc_ports accept

@@ -1,4 +1,7 @@
-"""Choose the few tasks and nodes with which a node deals in a large cluster (decision 68)."""
+"""Choose the few tasks and nodes with which a node deals in a large cluster.
+
+See docs/design/networks.md.
+"""
 
 from __future__ import annotations
 

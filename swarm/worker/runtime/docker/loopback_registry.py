@@ -1,4 +1,4 @@
-"""A registry on loopback for one copy between the node's store and Docker (decision 85).
+"""A registry on loopback for one copy between the node's store and Docker (docs/design/images.md).
 
 `docker save` and `docker load` move all layers of an image. A push or a pull moves only those that
 the other side lacks. Source: the OCI distribution specification 1.1.

@@ -1,4 +1,4 @@
-// The real use of CPU, memory and disk (decision 71). The chart library is loaded for the first chart.
+// The real use of CPU, memory and disk (docs/design/monitoring.md). The chart library is loaded for the first chart.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { bytes, cores, timeOfDay } from "../format.js";

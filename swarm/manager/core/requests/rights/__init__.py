@@ -1,4 +1,4 @@
-"""Decides what a user may do and see (decision 63).
+"""Decides what a user may do and see (docs/design/security.md).
 
 `check_call` runs before each call, `check_transaction` and `check_shares` on each finished
 transaction, and `hide_fields` on each answer. An admin may do and see everything.

@@ -1,4 +1,4 @@
-"""What a deployer may ask of the proxy that all stacks share (decision 93).
+"""What a deployer may ask of the proxy that all stacks share (docs/design/networks.md).
 
 A stack keeps what it has, even if an admin has put it there.
 """

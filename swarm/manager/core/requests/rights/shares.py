@@ -1,6 +1,7 @@
-"""The fair share: a deployer may claim half of what everybody else leaves (decision 95).
+"""The fair share: a deployer may claim half of what everybody else leaves.
 
 Source: Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches".
+See docs/design/security.md.
 """
 
 from collections import Counter

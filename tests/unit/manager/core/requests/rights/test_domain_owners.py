@@ -1,4 +1,4 @@
-"""No stack takes or breaks the routes of another (decision 93)."""
+"""No stack takes or breaks the routes of another (docs/design/networks.md)."""
 
 import pytest
 

@@ -1,4 +1,7 @@
-"""Stacks get a fair share of what they share, and a name stays with its owner (decision 95)."""
+"""Stacks get a fair share of what they share, and a name stays with its owner.
+
+See docs/design/security.md.
+"""
 
 import asyncio
 from types import SimpleNamespace
