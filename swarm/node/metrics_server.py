@@ -103,11 +103,11 @@ class MetricsServer:
         """
         builds = self._build_by_format
         if text_format not in builds:
-            builds[text_format] = asyncio.create_task(self._build_in_turn(text_format))
+            builds[text_format] = asyncio.create_task(self._build_after_pause(text_format))
             builds[text_format].add_done_callback(lambda _: builds.pop(text_format))
         return await asyncio.shield(builds[text_format])
 
-    async def _build_in_turn(self, text_format: Format) -> bytes:
+    async def _build_after_pause(self, text_format: Format) -> bytes:
         clock = asyncio.get_running_loop().time
         async with self._building:
             await asyncio.sleep(self._next_build_at - clock())

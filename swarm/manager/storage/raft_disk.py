@@ -165,7 +165,7 @@ class RaftDisk:
     ) -> None:
         prefer_this_process()
         try:
-            while (work := self._drain_queue()) is not None:
+            while (work := self._pop_all_work()) is not None:
                 started = time.monotonic()
                 number = self.files.write(work)
                 if number:
@@ -177,7 +177,7 @@ class RaftDisk:
         except Exception as error:
             on_fatal(f"cannot write the cluster's log: {error}")
 
-    def _drain_queue(self) -> list[Persist | int] | None:
+    def _pop_all_work(self) -> list[Persist | int] | None:
         """Wait for work and return all queued items, or None after `close`.
 
         While the disk is full, return an empty list regularly so that the caller checks for space.

@@ -39,7 +39,7 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
             archive = folder / "archive.tar"
             first = await anext(aiter(request_iterator), api.LoadImageRequest())
             portions = prepend(first.data, (request.data async for request in request_iterator))
-            async with _drain_on_error(context, request_iterator):
+            async with _discard_on_error(context, request_iterator):
                 await self._store.spool_upload(
                     portions, archive, first.size_bytes, "the image archive"
                 )
@@ -116,7 +116,7 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
             else:
                 archive = await stack.enter_async_context(self._store.scratch_dir()) / "context.tar"
                 portions = (request.data async for request in request_iterator)
-                async with _drain_on_error(context, request_iterator):
+                async with _discard_on_error(context, request_iterator):
                     await self._store.spool_upload(
                         portions, archive, first.context_bytes, "the build context"
                     )
@@ -136,7 +136,7 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
 
 
 @asynccontextmanager
-async def _drain_on_error(context: Context, requests: AsyncIterator[Any]) -> AsyncGenerator[None]:
+async def _discard_on_error(context: Context, requests: AsyncIterator[Any]) -> AsyncGenerator[None]:
     """If an upload fails, ask the client to stop sending and discard the remaining data.
 
     The client stops when it receives gRPC initial metadata. If we aborted the call while the client

@@ -165,7 +165,7 @@ def register(
     for image in images:
         names = [normal_name(without_address(view, name)) for name in image.names]
         for name in names:
-            rows.release_name(name, image.id)
+            rows.free_name(name, image.id)
         row = rows.get_copy(image.id)
         if row is None:
             row = copy_with(image)
@@ -205,7 +205,7 @@ def tag(
     name = normal_name(without_address(view, target))
     rows = _Rows(view)
     image_id = resolve(view, source).id
-    rows.release_name(name, image_id)
+    rows.free_name(name, image_id)
     row = rows.get_copy(image_id)
     assert row is not None, "it was resolved a moment ago"
     row.names[:] = dict.fromkeys([*row.names, name])
@@ -324,7 +324,7 @@ class _Rows:
     def stage_row(self, row: api.Image) -> None:
         self._changed[row.id] = row
 
-    def release_name(self, name: str, for_id: str) -> None:
+    def free_name(self, name: str, for_id: str) -> None:
         """Remove a name from whichever image has it, so that image `for_id` can take it."""
         holders = [row.id for row in self._changed.values() if name in row.names]
         stored = self._view.get_by_name(api.Image, name)

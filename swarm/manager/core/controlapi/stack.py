@@ -296,10 +296,10 @@ class Deployment:
         """Make the ports and fixed addresses of these specs available to their services."""
         taken = {port_key(port) for spec in specs for port in spec.endpoint.ports}
         for spec in specs:
-            self._release_ports(spec, taken)
+            self._give_up_ports(spec, taken)
             self.draft.addresses.upcoming.update(fixed_addresses_of(spec.task.networks))
 
-    def _release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
+    def _give_up_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
         """Mark the ports that a service will no longer publish as available to other services.
 
         This lets two services swap ports in one deployment.

@@ -36,7 +36,7 @@ from swarm.manager.core.orchestrator.services import (
     clear_slot,
     plan_service,
     reconcile_slot,
-    release_if_ready,
+    unblock_if_ready,
 )
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.update_status import canary_changed, was_paused, was_resumed
@@ -354,9 +354,9 @@ class Reconciler:
                 controller.ingest_change(change, view, now)
             self._dispatch_change(change, view)
             if is_lifted and isinstance(row, api.Service):
-                self._suspension.release_service(row.id, view)
+                self._suspension.resume_service(row.id, view)
             elif isinstance(row, api.Node) and (is_lifted or change.new is None):
-                self._suspension.release_node(row.id, view)
+                self._suspension.resume_services_of_node(row.id, view)
         if attempt.failed and subject[0] == api.TABLE_SERVICE:
             # Queue the service for cleanup despite the exception, in case it was removed.
             self._prune[subject[1]] = None
@@ -578,7 +578,7 @@ class Reconciler:
         for node_id in self._orphans.pop_due(now_ns):
             self._queue_node_slots(node_id, view)
         self._work_queue.fire_timers(now_ns)
-        self._release_dependents(ctx)
+        self._unblock_dependents(ctx)
         self._run_orchestrators(ctx)
         self._run_controllers(ctx, Stage.AFTER_ORCHESTRATORS)
         output.to_measure = self.autoscaler.pop_due_tasks(view, ctx.now)
@@ -623,11 +623,11 @@ class Reconciler:
         for change in decision.roles:
             self._node_rows.set_role(ctx.draft, change.node_id, change.role)
 
-    def _release_dependents(self, ctx: PassContext) -> None:
+    def _unblock_dependents(self, ctx: PassContext) -> None:
         for service_id in self._maybe_ready:
             if not self._quarantine.contains(api.TABLE_SERVICE, service_id):
                 with ctx.guard_service(service_id):
-                    release_if_ready(ctx, service_id)
+                    unblock_if_ready(ctx, service_id)
         self._maybe_ready.clear()
 
     def _run_orchestrators(self, ctx: PassContext) -> None:

@@ -65,10 +65,10 @@ class Suspension:
         for service_id in to_retry:
             self.quarantine.lift((api.TABLE_SERVICE, service_id))
             with self.quarantine.guard(api.TABLE_SERVICE, service_id):
-                self.release_service(service_id, draft.base)
+                self.resume_service(service_id, draft.base)
         return reported
 
-    def release_service(self, service_id: str, view: View) -> None:
+    def resume_service(self, service_id: str, view: View) -> None:
         """Queue a service and its tasks again after its quarantine was lifted.
 
         Every replica is checked, because its node may have been drained or lost in the meantime.
@@ -78,11 +78,11 @@ class Suspension:
             self.work_queue.add_slot(slot_key(task))
             self.scheduler.task_changed(task, view)
 
-    def release_node(self, node_id: str, view: View) -> None:
+    def resume_services_of_node(self, node_id: str, view: View) -> None:
         """Retry the quarantined services that may have failed because of this node."""
         for service_id in self._services_by_node.pop(node_id, ()):
             self.quarantine.lift((api.TABLE_SERVICE, service_id))
-            self.release_service(service_id, view)
+            self.resume_service(service_id, view)
 
     def _drop_service(self, service_id: str, view: View) -> None:
         self.work_queue.forget_service(service_id)
@@ -135,7 +135,7 @@ def _probe_placement(info: NodeInfo, now_ns: int) -> None:
     info.is_failing(("", 0), now_ns)
     info.add_claim("", Claim("", NO_DEMAND, active=False))
     info.hold_generic("", ())
-    info.release_claim("")
+    info.drop_claim("")
     _ = info.is_overcommitted
 
 

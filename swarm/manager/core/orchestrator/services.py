@@ -40,7 +40,7 @@ def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_i
         drains.forget_service(service_id)
         plan = _plan_removal(service_id)
     else:
-        release_if_ready(ctx, service_id)
+        unblock_if_ready(ctx, service_id)
         if is_frozen(service):
             return
         spec = ctx.draft.spec(service_id, acting_revision(service))
@@ -162,7 +162,7 @@ def clear_slot(ctx: PassContext, key: SlotKey) -> None:
         ctx.changes += 1
 
 
-def release_if_ready(ctx: PassContext, service_id: str) -> None:
+def unblock_if_ready(ctx: PassContext, service_id: str) -> None:
     """Allow a waiting service to start or update its tasks if all its dependencies are ready."""
     service = ctx.draft.service(service_id)
     if service is None or not service.held:

@@ -391,7 +391,7 @@ def _best_node(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> NodeI
     for node_id in Rankings(nodes).place_tasks([task], claim, now_ns):
         info = nodes.get(node_id)
         if info is not None:
-            info.release_claim(task.id)
+            info.drop_claim(task.id)
         return info
     return None
 

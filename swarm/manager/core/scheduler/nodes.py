@@ -142,8 +142,8 @@ class NodeInfo:
         self.claims[task_id] = claim
         self._count_claim(claim, 1)
 
-    def release_claim(self, task_id: str) -> bool:
-        """Release a task's reservation. Return True if it had one."""
+    def drop_claim(self, task_id: str) -> bool:
+        """Drop a task's reservation. Return True if it had one."""
         claim = self.claims.pop(task_id, None)
         if claim is None:
             return False
@@ -337,7 +337,7 @@ class NodeSet:
         info = self._infos.pop(node_id, None)
         if info is not None:
             for task_id in list(info.claims):
-                info.release_claim(task_id)
+                info.drop_claim(task_id)
             info.set_node(api.Node(id=node_id))
             del self._by_number[info.number]
             self._attributes.remove_node(node_id)
@@ -362,7 +362,7 @@ class NodeSet:
         recounted = [info for info in self if service_id in info.tasks_of]
         for info in recounted:
             for task_id in [i for i, c in info.claims.items() if c.service_id == service_id]:
-                info.release_claim(task_id)
+                info.drop_claim(task_id)
             self.mark_changed(info.number)
         for task in tasks:
             self.put_task(task, view)
@@ -377,7 +377,7 @@ class NodeSet:
         old = info.claims.get(task.id)
         if claim is old:
             return False
-        info.release_claim(task.id)
+        info.drop_claim(task.id)
         if claim is not None:
             info.add_claim(task.id, claim)
             info.hold_generic(task.id, task.assigned_generic)
@@ -387,7 +387,7 @@ class NodeSet:
     def remove_task(self, task: api.Task) -> bool:
         """Release a deleted task's reservation. Return True if it had one."""
         info = self._infos.get(task.node_id)
-        if info is None or not info.release_claim(task.id):
+        if info is None or not info.drop_claim(task.id):
             return False
         self.mark_changed(info.number)
         return True

@@ -230,5 +230,5 @@ def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:
             info.add_claim(claimed[-1], Claim(service.id, demand, active=True))
     finally:
         for key in claimed:
-            info.release_claim(key)
+            info.drop_claim(key)
     return ""

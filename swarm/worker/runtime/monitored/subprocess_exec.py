@@ -29,7 +29,7 @@ READ_BYTES = 64 * 1024
 CHECK_OUTPUT_BYTES_MAX = 64 * 1024
 # Stop waiting for output this long after a command exits, because background processes may keep its
 # pipes open.
-_DRAIN_TIMEOUT_S = 1.0
+_LATE_OUTPUT_TIMEOUT_S = 1.0
 _KILL_WAIT_S = 5.0
 _POLL_S = 0.01
 
@@ -134,7 +134,7 @@ class SubprocessExec:
             open_streams = len(pumps)
             while open_streams:
                 try:
-                    async with asyncio.timeout(_DRAIN_TIMEOUT_S):
+                    async with asyncio.timeout(_LATE_OUTPUT_TIMEOUT_S):
                         line = await queue.get()
                 except TimeoutError:
                     if self._process.returncode is not None:

@@ -9,7 +9,7 @@ from swarm.manager.core.consensus.raft.progress import Progress, ProgressState
 from swarm.manager.core.consensus.raft.raft import NOBODY, Raft
 from swarm.manager.core.consensus.raft.reads import (
     answer_confirmed_reads,
-    release_held_reads,
+    confirm_held_reads,
     request_read,
 )
 from swarm.manager.core.consensus.raft.replication import broadcast_append, send_append
@@ -33,7 +33,7 @@ def advance_commit(raft: Raft) -> bool:
     """
     if not raft.log.maybe_commit(raft.tracker.committed(), raft.term):
         return False
-    release_held_reads(raft)
+    confirm_held_reads(raft)
     broadcast_append(raft)
     return True
 

@@ -20,7 +20,7 @@ def request_read(raft: Raft, request: api.Message) -> None:
         _confirm_reads(raft, [request])
 
 
-def release_held_reads(raft: Raft) -> None:
+def confirm_held_reads(raft: Raft) -> None:
     if raft.reads.held and _may_answer(raft):
         held, raft.reads.held = raft.reads.held, []
         _confirm_reads(raft, held)
