@@ -116,7 +116,8 @@ def deploy_and_roll_back(site: Site, title: str) -> None:
 
 
 def is_half_upgraded(site: Site) -> bool:
-    return HALF_UPGRADED in site.run("swarmctl explain cluster || true")
+    """Ask the leader, because a manager with the old version knows no higher feature level."""
+    return HALF_UPGRADED in site[site.find_leader()].shell("swarmctl explain cluster")
 
 
 def restore_old_backup(site: Site) -> None:
