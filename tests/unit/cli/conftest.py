@@ -239,6 +239,7 @@ class Manager(ControlServicer, DaemonServicer):
         return api.ServiceView(
             service=service,
             waits_for=[f"{one.service_name} to run" for one in spec.depends_on if service.held],
+            unmet_dependencies=spec.depends_on if service.held else (),
             spec=spec,
             running_tasks=sum(t.status.state == api.TASK_STATE_RUNNING for t in wanted),
             desired_tasks=desired,

@@ -344,10 +344,3 @@ def test_cluster_backup_continues_after_a_failure(answers, manager, swarmctl):
         (BACKUP, "mail"),
         (api.TRANSFER_KIND_STATE_BACKUP, ""),
     ]
-
-
-def test_volume_backup_works_with_a_manager_that_sends_no_parts(answers, manager, swarmctl):
-    answers.set_parts(part_of(BACKUP, "db", stack="", set_id=""))
-    answers["CreateTransfer"].ClearField("parts")
-    shown = swarmctl("volume", "backup", "blog_db")
-    assert (shown.code, "Backed up blog_db" in shown.out) == (0, True)

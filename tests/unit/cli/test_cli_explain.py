@@ -71,6 +71,7 @@ def test_service(manager, cluster, swarmctl) -> None:
 def test_held_service_lists_its_dependencies(manager, cluster, swarmctl) -> None:
     waits_for = ["db to be healthy", "migrate to complete"]
     cluster.explanation = api.ExplainResponse(index=9, name="web", waits_for=waits_for)
+    cluster.explanation.unmet_dependencies.add(service_name="db")
     assert swarmctl("explain", "service", "web").out == (
         "service web: 0 of 0 tasks run\n"
         "\n"

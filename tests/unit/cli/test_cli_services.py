@@ -489,10 +489,10 @@ def test_rollback_cannot_be_combined_with_other_flags(manager, cluster, swarmctl
 def test_waiting_ends_when_the_update_pauses(manager, cluster, swarmctl) -> None:
     created = cluster.create(spec())
     created.update.state = 2
-    created.update.message = "update paused due to failure or early termination of task t"
+    created.update.reason = "task t failed"
     result = swarmctl("service", "update", "--image", "nginx:2", "web")
     assert result.code == 1
-    assert result.err.startswith(f"service update paused: {created.update.message}.")
+    assert result.err.startswith("service update paused: task t failed.")
 
 
 def test_inspect_shows_update_progress(manager, cluster, swarmctl) -> None:

@@ -91,13 +91,13 @@ def test_deployer_prunes_only_own_objects(
 ) -> None:
     user = {"annotations": {"name": "ci"}, "role": api.USER_ROLE_DEPLOYER, "stacks": ["shop"]}
     images = [
-        api.Image(id="own", who="ci for anna", names=["shop/web:1"]),
-        api.Image(id="shared", who="ci", names=["shop/web:2", "bank/web:1"]),
-        api.Image(id="foreign", who="root"),
+        api.Image(id="own", user_id="ci", names=["shop/web:1"]),
+        api.Image(id="shared", user_id="ci", names=["shop/web:2", "bank/web:1"]),
+        api.Image(id="foreign"),
     ]
     asked = []
     answers = {
-        "GetCaller": lambda *_: api.GetCallerResponse(user={"spec": user}),
+        "GetCaller": lambda *_: api.GetCallerResponse(user={"id": "ci", "spec": user}),
         "ListImages": lambda *_: api.ListImagesResponse(images=images),
         "PruneImages": lambda _, one, __: asked.extend(one.image_ids) or api.PruneImagesResponse(),
     }
