@@ -157,7 +157,7 @@ def _remove_container(request: Request) -> Response:
             "history. See 'docker swarm update --task-history-limit'."
         )
     if container.is_standalone:
-        remove_if_exists(client, container.service.id, keeps_data=not request.get_bool("v"))
+        remove_if_exists(client, container.service.id)
         if container.state != "dead":
             # Wait until the container is gone, because the client may remove its volumes next.
             for _ in watch_briefly(client, container, REPORT_TIMEOUT_S):
