@@ -60,7 +60,9 @@ class MadeUpBlog(SmallCluster):
 
     def back_up(self) -> None:
         target = api.BackupTarget(id="t", name="offsite", is_default=True, schedule="manual")
-        status = api.BackupStatus(last={"taken_at_ns": self.now_ns}, target_name=target.name)
+        status = api.BackupStatus(
+            last={"taken_at_ns": self.now_ns}, target_id=target.id, target_name=target.name
+        )
         target.state_backup.CopyFrom(status)
         self.propose(lambda draft: draft.create(target))
         for record in [*map(copy_with, self.store.rows(api.VolumeRecord))]:

@@ -241,7 +241,7 @@ def test_stolen_worker_knew_only_its_tasks(world: World) -> None:
     world.add(api.Task(id="old", service_id="removed", revision=1, node_id="w1"))
     world.add(api.VolumeRecord(id="r", name="data", node_id="w1", created=True, adopted=True))
     world.add(api.BackupTarget(id="t", name="spare", node_id="w2"))
-    status = api.BackupStatus(last={}, target_name="spare")
+    status = api.BackupStatus(last={}, target_id="t", target_name="spare")
     world.add(api.VolumeRecord(id="s", name="saved", node_id="w1", backup=status))
     world.steal("w1")
     assert not world.cluster().former_roots

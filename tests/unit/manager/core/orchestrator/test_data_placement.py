@@ -206,6 +206,7 @@ def test_advice_for_lost_node_offers_the_backup(cluster, replicas: int) -> None:
     [record] = records.active_on_node(cluster.store, home)
     saved = copy_with(record)
     saved.backup.last.id, saved.backup.target_name = "last", "offsite"
+    saved.backup.target_id = "t"
     cluster.propose(lambda draft: draft.create(api.BackupTarget(id="t", name="offsite")))
     cluster.request(api.Transaction(who="user", changes=[replacement_of(saved)]))
     with pytest.raises(InvalidRequest, match="run `swarmctl volume restore d-1` first") as refusal:

@@ -119,18 +119,18 @@ def test_failure_does_not_count_as_completion(cluster):
 
 
 @pytest.mark.parametrize(
-    ("condition", "message", "starts"),
+    ("condition", "cause", "starts"),
     [
-        (api.DEPENDENCY_CONDITION_STARTED, "started", True),
-        (api.DEPENDENCY_CONDITION_STARTED, "starting", False),
-        (api.DEPENDENCY_CONDITION_HEALTHY, "started", False),
+        (api.DEPENDENCY_CONDITION_STARTED, api.TASK_CAUSE_OTHER, True),
+        (api.DEPENDENCY_CONDITION_STARTED, api.TASK_CAUSE_START, False),
+        (api.DEPENDENCY_CONDITION_HEALTHY, api.TASK_CAUSE_OTHER, False),
     ],
 )
-def test_dependency_that_exits_is_started_but_not_healthy(condition, message, starts, cluster):
+def test_dependency_that_exits_is_started_but_not_healthy(condition, cause, starts, cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "web", ["db"], condition)
     task = copy_with(cluster.tasks("db")[0])
-    task.status.state, task.status.message = api.TASK_STATE_FAILED, message
+    task.status.state, task.status.cause = api.TASK_STATE_FAILED, cause
     task.status.container.exit_code = 127
 
     def write(draft):

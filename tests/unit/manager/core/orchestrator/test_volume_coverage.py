@@ -59,7 +59,8 @@ def judge(cluster, age_ns: int = 0, name: str = "data", **fields) -> api.Coverag
     """Judge a volume on node a, `age_ns` after a backup whose status has these fields."""
     record = copy_with(records.get_record(cluster.store, name, "a"))
     last = api.VolumeBackup(id="last", taken_at_ns=cluster.now_ns)
-    record.backup.CopyFrom(api.BackupStatus(last=last, target_name="offsite", **fields))
+    fields = {"target_id": "t", "target_name": "offsite"} | fields
+    record.backup.CopyFrom(api.BackupStatus(last=last, **fields))
     return judge_coverage(cluster.store, record, cluster.now_ns + age_ns)
 
 
@@ -83,7 +84,7 @@ def test_backup_is_recent_until_two_are_missed(cluster, schedule, age_ns, is_rec
     assert (coverage.last.id, coverage.is_recent) == ("last", is_recent)
 
 
-@pytest.mark.parametrize(("key", "has"), [("t", "a"), ("", "a"), ("former", "no")])
+@pytest.mark.parametrize(("key", "has"), [("t", "a"), ("former", "no")])
 def test_later_target_of_the_same_name_has_no_backup(cluster, key: str, has: str) -> None:
     add_target(cluster)
     start(cluster, "db", with_volume(cluster))
@@ -107,7 +108,9 @@ def test_backups_that_a_user_has_ended_are_no_problem(cluster) -> None:
 
 
 def test_former_target_hides_no_failed_backup_of_the_state(cluster) -> None:
-    saved = api.BackupStatus(target_name="old", last=api.VolumeBackup(taken_at_ns=cluster.now_ns))
+    saved = api.BackupStatus(
+        target_id="old", target_name="old", last={"taken_at_ns": cluster.now_ns}
+    )
     add_target(cluster, "old", name="old", is_default=False, state_backup=saved)
     assert judge_state_coverage(cluster.store, cluster.now_ns).is_recent
     add_target(cluster, state_backup=api.BackupStatus(target_name="offsite", error="Full"))

@@ -179,7 +179,7 @@ def test_call_within_own_stacks_is_allowed(cluster: StacksWithUsers) -> None:
 
 @pytest.mark.parametrize("repository", ["shop_web", "bank_db"])
 def test_deployer_reads_only_own_repositories(cluster: StacksWithUsers, repository: str) -> None:
-    status = api.BackupStatus(last={}, target_name="far", repository=repository)
+    status = api.BackupStatus(last={}, target_id="t", target_name="far", repository=repository)
     cluster.add_rows(
         api.BackupTarget(id="t", name="far"),
         api.VolumeRecord(id="pr-1_d@n1", name="pr-1_d", node_id="n1", adopted=True, backup=status),

@@ -41,7 +41,8 @@ def backup(key: str, *volumes: str, series: str = "own", at_ns: int = 5) -> api.
 
 
 def status(last: api.VolumeBackup, **fields) -> api.BackupStatus:
-    return api.BackupStatus(**{"target_name": "second", "repository": "old", "last": last} | fields)
+    fields = {"target_name": "second", "repository": "old", "last": last} | fields
+    return api.BackupStatus(target_id=fields["target_name"], **fields)
 
 
 def back_up(view, volume: str = "data", **fields) -> api.Transfer:

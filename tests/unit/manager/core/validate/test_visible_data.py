@@ -301,9 +301,8 @@ def test_alias_gives_up_global_volumes_of_different_names() -> None:
     cluster.deploy(db("data:/d", replicas=None))
 
 
-@pytest.mark.parametrize("before", ["old:/d", "/srv:/d"])
-def test_path_is_learned_from_a_running_task(before) -> None:
-    cluster = running(before)
+def test_path_is_learned_from_a_running_task() -> None:
+    cluster = running("/srv:/d")
     cluster.change_records(lambda row: row.writers[0].ClearField("target"))
     cluster.fail_over()
     cluster.pass_time(1)

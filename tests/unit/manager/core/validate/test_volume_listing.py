@@ -69,7 +69,8 @@ def test_volume_without_a_service_shows_its_expiry(cluster, at_ns, status) -> No
     [("offsite", "", ("offsite", "last")), ("gone", "full", ("gone", "")), ("gone", "", ("", ""))],
 )
 def test_backup_is_shown_only_while_its_target_exists(cluster, target, error, shown) -> None:
-    row = record(backup={"target_name": target, "error": error, "last": {"id": "last"}})
+    status = {"target_id": target, "target_name": target, "error": error, "last": {"id": "last"}}
+    row = record(backup=status)
     backup = show(with_rows(cluster.store, row)).backup
     assert (backup.target_name, backup.last.id) == shown
     assert backup.error == error
