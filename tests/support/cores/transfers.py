@@ -109,7 +109,8 @@ def store_with_targets(*specs: api.ServiceSpec):
 
 
 def backup_status(last: api.VolumeBackup, **fields) -> api.BackupStatus:
-    return api.BackupStatus(**{"target_name": "second", "repository": "old", "last": last} | fields)
+    fields = {"target_name": "second", "repository": "old", "last": last} | fields
+    return api.BackupStatus(target_id=fields["target_name"], **fields)
 
 
 class Blog(DataCluster):
