@@ -14,7 +14,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.store.objects import replacement_of
-from swarm.model.cluster.ca import is_rotating, root_id_of, trusted_root_ids, trusted_roots
+from swarm.model.cluster.ca import NewRoot, is_rotating, root_id_of, trusted_root_ids, trusted_roots
 from swarm.model.docker.cluster import cluster_to_json
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
@@ -24,9 +24,9 @@ MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 NOW_NS = 10**18
 
 
-def next_root(cluster: api.Cluster) -> ca.NewRoot:
+def next_root(cluster: api.Cluster) -> NewRoot:
     root = b"%d" % (int(cluster.root_certificate_pem) + 1)
-    return ca.NewRoot(root, b"cross", b"key" + root, f"w{root}", f"m{root}")
+    return NewRoot(root, b"cross", b"key" + root, f"w{root}", f"m{root}")
 
 
 class RotationStore(Store):
@@ -99,7 +99,7 @@ def test_rotation_waits_for_managers_and_ready_workers(world: RotationStore) -> 
 
 
 def test_leader_ends_a_rotation_by_itself() -> None:
-    cluster, root = SmallCluster(), ca.NewRoot(b"2", b"cross", b"key", "w", "m")
+    cluster, root = SmallCluster(), NewRoot(b"2", b"cross", b"key", "w", "m")
     cluster.request(ca.begin_rotation(cluster.store, lambda _: root, "", 0, force=False))
     assert [former.is_trusted for former in cluster.store.cluster().former_roots] == [False]
 
