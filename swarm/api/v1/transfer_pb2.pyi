@@ -273,7 +273,7 @@ class Transfer(_message.Message):
 
     @_builtins.property
     def backup(self) -> _backup_pb2.VolumeBackup:
-        """The backup to restore. In a backup, it has the series at first, and the result at the end."""
+        """The backup to restore. A backup gets its series when it starts, and its result at the end."""
 
     @_builtins.property
     def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

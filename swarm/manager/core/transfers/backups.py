@@ -10,6 +10,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_phase
 from swarm.manager.core.transfers.concurrency_limits import waits_for
+from swarm.manager.core.transfers.outcomes import list_status_rows, status_in
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.coverage import is_current, policy_of_data
 from swarm.manager.core.volumes.groups import Group, find_lead_writer, group_of, groups_of_stack
@@ -149,14 +150,14 @@ def start_state_backup_if_due(ctx: PassContext, target_id: str) -> int | None:
 
 
 def new_backup(view: View, key: str, group: Group, target: api.BackupTarget) -> api.Transfer:
-    row = _new_row(view, key, target, group.volumes, _statuses_of(view, group))
+    row = _new_row(key, target, group.volumes)
     row.kind, row.node_id = api.TRANSFER_KIND_BACKUP, group.node.id
     row.repository = repository_of(view, group)
     return row
 
 
 def new_state_backup(view: View, key: str, target: api.BackupTarget) -> api.Transfer:
-    row = _new_row(view, key, target, [STATE_REPOSITORY], [target.state_backup])
+    row = _new_row(key, target, [STATE_REPOSITORY])
     row.kind, row.repository = api.TRANSFER_KIND_STATE_BACKUP, STATE_REPOSITORY
     ids = [member.node_id for member in view.voters()]
     # A manager that stores the target itself is the last choice.
@@ -165,26 +166,23 @@ def new_state_backup(view: View, key: str, target: api.BackupTarget) -> api.Tran
     return row
 
 
-def _new_row(
-    view: View,
-    key: str,
-    target: api.BackupTarget,
-    names: Sequence[str],
-    statuses: Sequence[api.BackupStatus],
-) -> api.Transfer:
-    """Return a backup that continues a series only if it has the same data as the previous one."""
-    series = statuses[0].series
-    is_same = all(
-        status.series == series and status.last.volumes == names and is_current(view, status)
+def _new_row(key: str, target: api.BackupTarget, names: Sequence[str]) -> api.Transfer:
+    return api.Transfer(id=key, volumes=names, target_id=target.id, target_node_id=target.node_id)
+
+
+def choose_series(view: View, backup: api.Transfer) -> str:
+    """Return the previous backup's series if the data is still the same, or else a new one.
+
+    Call this when the backup starts. While it waits, a restore may replace the data.
+    """
+    statuses = [status_in(row) for row in list_status_rows(view, backup)]
+    is_same = len(statuses) == len(backup.volumes) and all(
+        status.series == statuses[0].series
+        and status.last.volumes == backup.volumes
+        and is_current(view, status)
         for status in statuses
     )
-    return api.Transfer(
-        id=key,
-        volumes=names,
-        target_id=target.id,
-        target_node_id=target.node_id,
-        backup=api.VolumeBackup(series=series if is_same and series else key),
-    )
+    return (is_same and statuses[0].series) or backup.id
 
 
 def as_stack_backup(view: View, stack: str, rows: Sequence[api.Transfer]) -> Sequence[api.Transfer]:

@@ -14,6 +14,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.slot import current_task, tasks_of
 from swarm.manager.core.store import Draft, View, is_down
 from swarm.manager.core.transfers import copies, outcomes, steps
+from swarm.manager.core.transfers.backups import choose_series
 from swarm.manager.core.transfers.common_pause import advance_barriers
 from swarm.manager.core.transfers.concurrency_limits import (
     choose_manager,
@@ -201,6 +202,8 @@ def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
         changed.stops_tasks = changed.phase >= api.TRANSFER_PHASE_STOPPING
         if changed.phase == api.TRANSFER_PHASE_PREPARING and needs_preparing(transfer):
             changed.manager_node_id = choose_manager(draft, transfer)
+        if transfer.phase == api.TRANSFER_PHASE_WAITING and is_backup(transfer):
+            changed.backup.series = choose_series(draft, transfer)
         draft.replace(changed)
     elif is_backup(transfer):
         outcomes.record_backup(draft, transfer, next(_results(draft, transfer))[1], ctx.now_ns)

@@ -524,6 +524,18 @@ def test_restore_of_one_volume_of_a_group_begins_a_series(blog) -> None:
     assert row_of(blog, blog.back_up()).backup.series != first.series
 
 
+def test_backup_that_waited_for_a_restore_begins_a_series(blog) -> None:
+    first = row_of(blog, blog.back_up()).backup
+    blog.begin_backup()
+    waiting, *_ = blog.begin_backup()
+    blog.begin_restore()  # The running backup gives way, and the restore overtakes the other.
+    assert row_of(blog, waiting).phase == api.TRANSFER_PHASE_WAITING
+    blog.work()
+    later = row_of(blog, waiting).backup
+    assert later.id and later.volumes == first.volumes
+    assert later.series != first.series
+
+
 def test_restore_asks_until_a_user_accepts_the_emptied_data(blog) -> None:
     blog.back_up()
     blog.propose(lambda draft: draft.replace(records.as_empty(blog.record())))
