@@ -44,7 +44,7 @@ def test_local_cluster_refuses_older_state(older_state: Path) -> None:
 
 
 def test_newer_format_is_refused(tmp_path: Path) -> None:
-    (tmp_path / "format").write_text("2\n")
+    (tmp_path / "format-2").touch()
     with pytest.raises(StateFormatError, match="install that version again"):
         _lock_state_dir(tmp_path)
     assert not (tmp_path / "lock").exists()
