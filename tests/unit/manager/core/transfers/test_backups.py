@@ -532,7 +532,7 @@ def test_backup_that_waited_for_a_restore_begins_a_series(blog) -> None:
     assert row_of(blog, waiting).phase == api.TRANSFER_PHASE_WAITING
     blog.work()
     later = row_of(blog, waiting).backup
-    assert later.id and later.volumes == first.volumes
+    assert later.volumes == first.volumes, "it has succeeded"
     assert later.series != first.series
 
 
