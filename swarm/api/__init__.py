@@ -12,6 +12,7 @@ from swarm.api.v1.config_pb2 import *
 from swarm.api.v1.container_pb2 import *
 from swarm.api.v1.control_pb2 import *
 from swarm.api.v1.daemon_pb2 import *
+from swarm.api.v1.dataset_pb2 import *
 from swarm.api.v1.disk_pb2 import *
 from swarm.api.v1.dispatcher_pb2 import *
 from swarm.api.v1.drill_pb2 import *

@@ -229,17 +229,22 @@ TEMPLATE_LENGTH_PER_STACK_MAX = 64 << 10
 
 # Volume definitions are capped because `volume ls` returns them all in one message.
 VOLUME_DEFINITIONS_MAX = 10_000
-# A volume remembers this many writers, because each `run --rm` adds one under a new name.
-VOLUME_WRITERS_MAX = 100
-# A node keeps marks for as many volumes as fit in its description.
-VOLUME_MARKS_MAX = 2_000
-# A disputed volume names this many nodes. One is enough to make a user choose.
-VOLUME_DISPUTES_MAX = 10
+# A dataset is one row, which its node stores and may report.
+DATASET_VOLUMES_MAX = 200
+# A volume remembers this many users, because each removed service leaves one behind.
+VOLUME_USERS_MAX = 20
+# A generation that is further back than this looks like a fork, so a user must choose.
+ANCESTORS_MAX = 32
+# A dataset names this many forks. One is enough to make a user choose.
+FORKS_MAX = 10
+# A node's report of its generations must leave room in its description.
+DATA_REPORT_BYTES_MAX = 1 << 20
 
 # A node reports only its newest images. Managers assume that it may have older ones too.
 REPORTED_IMAGES_MAX = 2_000
-# The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
-NODE_DESCRIPTION_BYTES_MAX = 512 << 10
+# The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB), and
+# for a DataReport, which is large only after a recovery.
+NODE_DESCRIPTION_BYTES_MAX = (512 << 10) + DATA_REPORT_BYTES_MAX
 # The limit on a task's status leaves room for 1,000 published ports (40 KiB).
 TASK_STATUS_BYTES_MAX = 64 << 10
 
@@ -299,7 +304,7 @@ IMAGE_CONFIG_BYTES_MAX = 4 << 20
 IMAGE_LAYERS_MAX = 500
 # Each VOLUME of an image creates a volume, and may copy the image's files into it.
 IMAGE_VOLUMES_MAX = 100
-# A longer path of an anonymous volume isn't reported, so that a task's status stays small.
+# An image can't declare a volume at a longer path, so that a task's status stays small.
 VOLUME_TARGET_MAX = 200
 IMAGES_PER_ARCHIVE_MAX = 1_000
 # The leader compares each name that a load or a build gives with the images of all services.
@@ -316,8 +321,6 @@ SNAPSHOT_COMMAND_S_MAX = 3600
 # An agent gives up on a silent backup target within a minute. But restic may need this long on a
 # busy machine, or to delete backups.
 REPOSITORY_WORK_S_MAX = 3600.0
-# All parts of a stack's backup or restore change in one transaction.
-SET_PARTS_MAX = 50
 # Only the newest backups of a repository are listed, so that the list fits into one message.
 LISTED_BACKUPS_MAX = 5_000
 # The output of ps(1) includes command lines, and a container can have gigabytes of them.
@@ -394,19 +397,25 @@ FROM_USER = FieldLimits(
         # These digests are stored with an image.
         "build_digests": 128,
         "TokenRequest.description": 100,
-        "ChooseVolumesRequest.service": 1 << 10,
+        "LeaveVolumesRequest.service": 1 << 10,
         "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
         # These are stored, or quoted by errors.
         **{f"CreateBackupTargetRequest.{name}": 1 << 10 for name in ("location", "password")},
-        **{f"CreateTransferRequest.{name}": 1 << 10 for name in ("volume", "backup_id", "kept_id")},
-        **{f"{name}Request.stack": 1 << 10 for name in ("CreateTransfer", "ListBackups")},
-        **{f"PruneBackupsRequest.{name}": 1 << 10 for name in ("origin", "series")},
+        **{f"CreateTransferRequest.{name}": 1 << 10 for name in ("volumes", "backup_id")},
+        **{
+            f"{name}Request.name": 1 << 10 for name in ("ListBackups", "PruneBackups", "ReadBackup")
+        },
+        "PruneBackupsRequest.series": 1 << 10,
+        "CreateTransferRequest.name": COPY_SOURCE_LENGTH_MAX,
+        "ReadBackupRequest.path": COPY_SOURCE_LENGTH_MAX,
     },
     list_items={
         # A manager compares each of these with all services or all images.
         "BuildSettings.names": 100,
         "BuildSettings.contexts": 100,
         "PruneBackupsRequest.series": 100,
+        "CreateTransferRequest.volumes": DATASET_VOLUMES_MAX,
+        "LeaveVolumesRequest.names": DATASET_VOLUMES_MAX,
         "BuildSettings.bases": IMAGE_NAMES_MAX,
         "SaveImageRequest.references": IMAGE_NAMES_MAX,
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,
@@ -450,12 +459,14 @@ FROM_NODE = FieldLimits(
         "NodeCondition.message": CONDITION_MESSAGE_MAX,
         "NodeDescription.routes": len("255.255.255.255/32"),
         "TaskStatus.data": 255,
-        "VolumeMark.name": 255,
+        "DatasetVolume.name": 255,
     },
     list_items={
         "NodeImages.digests": REPORTED_IMAGES_MAX,
-        "VolumeMarks.marks": VOLUME_MARKS_MAX,
-        "VolumeMark.slots": VOLUME_WRITERS_MAX,
+        "Dataset.volumes": DATASET_VOLUMES_MAX,
+        "DatasetVolume.users": VOLUME_USERS_MAX,
+        "Generation.ancestors": ANCESTORS_MAX,
+        "TaskStatus.declared_paths": IMAGE_VOLUMES_MAX,
         "NodeDescription.routes": ROUTES_MAX,
         "NodeDescription.conditions": CONDITIONS_MAX,
         "NodeDescription.root_ids": 1 + FORMER_ROOTS_MAX,

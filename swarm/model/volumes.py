@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.model.services.defaults import TMPFS_MODE
+from swarm.model.services.modes import is_job
 
 # Volumes on these network, in-memory or kernel file systems don't tie a task to a node.
 _NOT_ON_DISK = re.compile(
@@ -26,6 +27,9 @@ _SYSTEM_PATH = re.compile(
 )
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
+# Such a path can be spelled in a volume's name.
+_PLAIN_PATH = re.compile(r"(/[a-zA-Z_][a-zA-Z0-9_-]*)+")
+_PLAIN_PATH_LENGTH_MAX = 100
 # A prefix of an anonymous volume's name must have at least this many characters.
 PREFIX_MIN = 6
 # A mount's `tmpfs_options` go to the kernel, so only these are allowed.
@@ -50,7 +54,7 @@ def is_local_volume(mount: api.Mount) -> bool:
 
 
 def is_anonymous_name(name: str) -> bool:
-    """Return True if the name was generated for a volume that the user didn't name."""
+    """Return True for a name from `anonymous_name`."""
     return bool(_ANONYMOUS_NAME.fullmatch(name))
 
 
@@ -61,17 +65,44 @@ def is_anonymous_mount(mount: api.Mount) -> bool:
 
 
 def anonymous_name(service_id: str, replica: str, target: str) -> str:
-    """Return the name of the anonymous volume that a replica creates at a path."""
+    """Return Docker's kind of name for an unnamed volume of a container or a job."""
     import hashlib  # This loads OpenSSL, which most commands don't need.
 
     return hashlib.sha256("\0".join((service_id, replica, clean_path(target))).encode()).hexdigest()
 
 
-def belongs_at(volume: api.VolumeRecord | api.TaskVolume, replica: int | str, target: str) -> bool:
-    """Return True if an anonymous volume has this path. Without a stored path, its name tells."""
-    if volume.target:
-        return volume.target == clean_path(target)
-    return volume.name == anonymous_name(volume.service_id, str(replica or ""), target)
+def unnamed_volume(service_name: str, slot: int, target: str) -> str:
+    """Return the name of a replica's volume at a path, such as "blog_redis.data" for /data.
+
+    Replicas after the first have their slot in it, as in "blog_redis.2.data".
+    """
+    path, replica = clean_path(target), service_name + (f".{slot}" if slot > 1 else "")
+    if _PLAIN_PATH.fullmatch(path) and len(path) <= _PLAIN_PATH_LENGTH_MAX:
+        return replica + path.replace("/", ".")
+    return f"{replica}.{anonymous_name('', '', path)[:12]}"
+
+
+def resolve_unnamed(reference: str) -> str:
+    """Return the name that SERVICE:/PATH or SERVICE.SLOT:/PATH means. Other texts stay."""
+    replica, colon, path = reference.partition(":/")
+    return unnamed_volume(replica, 1, path) if colon else reference
+
+
+def has_scratch_volumes(spec: api.ServiceSpec) -> bool:
+    """Return True if the unnamed volumes end with their task, as in a job or with `run --rm`."""
+    return is_job(spec) or spec.HasField("remove_after_ns")
+
+
+def describe_owner(owner: api.DatasetOwner) -> str:
+    """Return a text such as "stack shop", "service db" or "replica shop_db.2"."""
+    if owner.service:
+        return f"replica {owner.service}.{owner.slot}" if owner.slot else f"service {owner.service}"
+    return f"{'stack' if owner.is_stack else 'service'} {owner.name}"
+
+
+def name_in_copy(name: str, stack: str, copy: str) -> str:
+    """Return the name that a stack's volume or service has in a copy of the stack."""
+    return f"{copy}_{name.removeprefix(f'{stack}_')}"
 
 
 def clean_path(target: str) -> str:

@@ -12,6 +12,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import cluster_pb2 as _cluster_pb2
 from swarm.api.v1 import config_pb2 as _config_pb2
+from swarm.api.v1 import dataset_pb2 as _dataset_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import logs_pb2 as _logs_pb2
 from swarm.api.v1 import managers_pb2 as _managers_pb2
@@ -71,29 +72,6 @@ STACK_ACTION_CREATED: StackAction.ValueType  # 1
 STACK_ACTION_UPDATED: StackAction.ValueType  # 2
 STACK_ACTION_REMOVED: StackAction.ValueType  # 3
 Global___StackAction: _TypeAlias = StackAction  # noqa: Y015
-
-class _VolumeAction:
-    ValueType = _typing.NewType("ValueType", _builtins.int)
-    V: _TypeAlias = ValueType  # noqa: Y015
-
-class _VolumeActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VolumeAction.ValueType], _builtins.type):
-    DESCRIPTOR: _descriptor.EnumDescriptor
-    VOLUME_ACTION_ABANDON: _VolumeAction.ValueType  # 0
-    """Give up the volumes' data."""
-    VOLUME_ACTION_UNDO: _VolumeAction.ValueType  # 1
-    """Let tasks use abandoned volumes again."""
-    VOLUME_ACTION_CHOOSE: _VolumeAction.ValueType  # 2
-    """Let tasks use the volumes on the given nodes, and abandon those on other nodes."""
-
-class VolumeAction(_VolumeAction, metaclass=_VolumeActionEnumTypeWrapper): ...
-
-VOLUME_ACTION_ABANDON: VolumeAction.ValueType  # 0
-"""Give up the volumes' data."""
-VOLUME_ACTION_UNDO: VolumeAction.ValueType  # 1
-"""Let tasks use abandoned volumes again."""
-VOLUME_ACTION_CHOOSE: VolumeAction.ValueType  # 2
-"""Let tasks use the volumes on the given nodes, and abandon those on other nodes."""
-Global___VolumeAction: _TypeAlias = VolumeAction  # noqa: Y015
 
 @_typing.final
 class ManagerView(_message.Message):
@@ -1146,7 +1124,6 @@ class PlannedChange(_message.Message):
     REMOVE_SERVICE_FIELD_NUMBER: _builtins.int
     UPDATE_NODE_FIELD_NUMBER: _builtins.int
     REMOVE_NODE_FIELD_NUMBER: _builtins.int
-    CHOOSE_VOLUMES_FIELD_NUMBER: _builtins.int
     DEPLOY_STACK_FIELD_NUMBER: _builtins.int
     ROLLBACK_STACK_FIELD_NUMBER: _builtins.int
     END_CANARIES_FIELD_NUMBER: _builtins.int
@@ -1161,8 +1138,6 @@ class PlannedChange(_message.Message):
     @_builtins.property
     def remove_node(self) -> Global___RemoveNodeRequest: ...
     @_builtins.property
-    def choose_volumes(self) -> Global___ChooseVolumesRequest: ...
-    @_builtins.property
     def deploy_stack(self) -> Global___DeployStackRequest: ...
     @_builtins.property
     def rollback_stack(self) -> Global___RollbackStackRequest: ...
@@ -1176,16 +1151,15 @@ class PlannedChange(_message.Message):
         remove_service: Global___RemoveServiceRequest | None = ...,
         update_node: Global___UpdateNodeRequest | None = ...,
         remove_node: Global___RemoveNodeRequest | None = ...,
-        choose_volumes: Global___ChooseVolumesRequest | None = ...,
         deploy_stack: Global___DeployStackRequest | None = ...,
         rollback_stack: Global___RollbackStackRequest | None = ...,
         end_canaries: Global___EndCanariesRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "end_canaries", b"end_canaries", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "end_canaries", b"end_canaries", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "end_canaries", b"end_canaries", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "end_canaries", b"end_canaries", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "remove_node", "choose_volumes", "deploy_stack", "rollback_stack", "end_canaries"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "remove_node", "deploy_stack", "rollback_stack", "end_canaries"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -1369,7 +1343,6 @@ class PlanResponse(_message.Message):
     STACK_CHANGES_FIELD_NUMBER: _builtins.int
     BUILDS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
-    VOLUMES_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The store version that the plan is based on. It can be passed to --check-index."""
     tasks_started: _builtins.int
@@ -1402,8 +1375,6 @@ class PlanResponse(_message.Message):
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The warnings that the real requests would return."""
 
-    @_builtins.property
-    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeChoice]: ...
     def __init__(
         self,
         *,
@@ -1419,11 +1390,10 @@ class PlanResponse(_message.Message):
         stack_changes: _abc.Iterable[Global___StackChange] | None = ...,
         builds: _abc.Iterable[Global___PlannedBuild] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
-        volumes: _abc.Iterable[Global___VolumeChoice] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "cut_off", b"cut_off", "index", b"index", "notes", b"notes", "objects", b"objects", "stack_changes", b"stack_changes", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "volumes", b"volumes", "waiting", b"waiting", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "cut_off", b"cut_off", "index", b"index", "notes", b"notes", "objects", b"objects", "stack_changes", b"stack_changes", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3345,51 +3315,25 @@ class ListVolumesResponse(_message.Message):
 
     VOLUMES_FIELD_NUMBER: _builtins.int
     MISSING_NODES_FIELD_NUMBER: _builtins.int
-    KEPT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_volume_pb2.Volume]: ...
     @_builtins.property
     def missing_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Hostnames of the nodes that didn't report their volumes."""
 
-    @_builtins.property
-    def kept(self) -> _containers.RepeatedCompositeFieldContainer[_volume_pb2.KeptFolder]: ...
     def __init__(
         self,
         *,
         volumes: _abc.Iterable[_volume_pb2.Volume] | None = ...,
         missing_nodes: _abc.Iterable[_builtins.str] | None = ...,
-        kept: _abc.Iterable[_volume_pb2.KeptFolder] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "missing_nodes", b"missing_nodes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_nodes", b"missing_nodes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListVolumesResponse: _TypeAlias = ListVolumesResponse  # noqa: Y015
-
-@_typing.final
-class VolumePlace(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    NODE_ID_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    node_id: _builtins.str
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        node_id: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "node_id", b"node_id"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___VolumePlace: _TypeAlias = VolumePlace  # noqa: Y015
 
 @_typing.final
 class RemoveVolumesRequest(_message.Message):
@@ -3398,28 +3342,24 @@ class RemoveVolumesRequest(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     DANGLING_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
-    KEPT_FIELD_NUMBER: _builtins.int
     dangling: _builtins.bool
     """If set, volumes that a service needs are skipped. Otherwise a volume in use fails the request."""
     dry_run: _builtins.bool
     """If set, the request is only checked, and the response has only the refusals."""
     @_builtins.property
-    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumePlace]: ...
-    @_builtins.property
-    def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumePlace]:
-        """Kept folders to remove. Each has its id as the name."""
+    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_volume_pb2.VolumePlace]:
+        """A place without a name is a whole generation, which must not be the current one."""
 
     def __init__(
         self,
         *,
-        volumes: _abc.Iterable[Global___VolumePlace] | None = ...,
+        volumes: _abc.Iterable[_volume_pb2.VolumePlace] | None = ...,
         dangling: _builtins.bool = ...,
         dry_run: _builtins.bool = ...,
-        kept: _abc.Iterable[Global___VolumePlace] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dangling", b"dangling", "dry_run", b"dry_run", "kept", b"kept", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dangling", b"dangling", "dry_run", b"dry_run", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3448,91 +3388,91 @@ class RemoveVolumesResponse(_message.Message):
 Global___RemoveVolumesResponse: _TypeAlias = RemoveVolumesResponse  # noqa: Y015
 
 @_typing.final
-class ChooseVolumesRequest(_message.Message):
+class ListGenerationsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """A stack, a service without a stack, or one of their volumes. By default, all are listed."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListGenerationsRequest: _TypeAlias = ListGenerationsRequest  # noqa: Y015
+
+@_typing.final
+class ListGenerationsResponse(_message.Message):
+    """Sorted by owner, and then oldest first."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GENERATIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def generations(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.GenerationView]: ...
+    def __init__(
+        self,
+        *,
+        generations: _abc.Iterable[_dataset_pb2.GenerationView] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generations", b"generations"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListGenerationsResponse: _TypeAlias = ListGenerationsResponse  # noqa: Y015
+
+@_typing.final
+class LeaveVolumesRequest(_message.Message):
+    """Allow a service's next change to hide these volumes from it. Nothing stops."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
-    NAMES_FIELD_NUMBER: _builtins.int
-    NODES_FIELD_NUMBER: _builtins.int
-    ACTION_FIELD_NUMBER: _builtins.int
-    FORCE_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
-    action: Global___VolumeAction.ValueType
-    force: _builtins.bool
-    """Data is abandoned only if this is set."""
     service: _builtins.str
-    """If set, only the service with this name gives the volumes up, and only with its next change."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Each is a volume's name, the first digits of an anonymous volume's name, or a folder's path."""
-
-    @_builtins.property
-    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Node ids, hostnames or id prefixes. Empty selects all nodes that have the volume."""
+        """Each is a volume's name, SERVICE:/PATH or a folder's path."""
 
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
-        names: _abc.Iterable[_builtins.str] | None = ...,
-        nodes: _abc.Iterable[_builtins.str] | None = ...,
-        action: Global___VolumeAction.ValueType = ...,
-        force: _builtins.bool = ...,
         service: _builtins.str = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "force", b"force", "names", b"names", "nodes", b"nodes", "request_id", b"request_id", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names", "request_id", b"request_id", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ChooseVolumesRequest: _TypeAlias = ChooseVolumesRequest  # noqa: Y015
+Global___LeaveVolumesRequest: _TypeAlias = LeaveVolumesRequest  # noqa: Y015
 
 @_typing.final
-class VolumeChoice(_message.Message):
-    """A volume on one node that a request abandons, or lets tasks use."""
-
+class LeaveVolumesResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    DESCRIPTION_FIELD_NUMBER: _builtins.int
-    ABANDONED_FIELD_NUMBER: _builtins.int
-    description: _builtins.str
-    """A text such as "volume shop_data on n1, written by shop_db"."""
-    abandoned: _builtins.bool
     def __init__(
         self,
-        *,
-        description: _builtins.str = ...,
-        abandoned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "description", b"description"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___VolumeChoice: _TypeAlias = VolumeChoice  # noqa: Y015
-
-@_typing.final
-class ChooseVolumesResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    VOLUMES_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeChoice]: ...
-    def __init__(
-        self,
-        *,
-        volumes: _abc.Iterable[Global___VolumeChoice] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ChooseVolumesResponse: _TypeAlias = ChooseVolumesResponse  # noqa: Y015
+Global___LeaveVolumesResponse: _TypeAlias = LeaveVolumesResponse  # noqa: Y015
 
 @_typing.final
 class BackupRequest(_message.Message):

@@ -432,10 +432,15 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesResponse.FromString,
                 _registered_method=True)
-        self.ChooseVolumes = channel.unary_unary(
-                '/swarm.api.v1.Control/ChooseVolumes',
-                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.SerializeToString,
-                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.FromString,
+        self.ListGenerations = channel.unary_unary(
+                '/swarm.api.v1.Control/ListGenerations',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListGenerationsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ListGenerationsResponse.FromString,
+                _registered_method=True)
+        self.LeaveVolumes = channel.unary_unary(
+                '/swarm.api.v1.Control/LeaveVolumes',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.LeaveVolumesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.LeaveVolumesResponse.FromString,
                 _registered_method=True)
         self.CreateBackupTarget = channel.unary_unary(
                 '/swarm.api.v1.Control/CreateBackupTarget',
@@ -472,10 +477,25 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsResponse.FromString,
                 _registered_method=True)
+        self.ReadBackup = channel.unary_stream(
+                '/swarm.api.v1.Control/ReadBackup',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.FromString,
+                _registered_method=True)
+        self.CopyStack = channel.unary_unary(
+                '/swarm.api.v1.Control/CopyStack',
+                request_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CopyStackRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CopyStackResponse.FromString,
+                _registered_method=True)
         self.CreateTransfer = channel.unary_unary(
                 '/swarm.api.v1.Control/CreateTransfer',
                 request_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferResponse.FromString,
+                _registered_method=True)
+        self.SendArchive = channel.stream_unary(
+                '/swarm.api.v1.Control/SendArchive',
+                request_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveResponse.FromString,
                 _registered_method=True)
         self.ListTransfers = channel.unary_unary(
                 '/swarm.api.v1.Control/ListTransfers',
@@ -1058,9 +1078,14 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def ChooseVolumes(self, request, context):
-        """Says which nodes' volumes the tasks use. No data is deleted.
-        """
+    def ListGenerations(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def LeaveVolumes(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1110,9 +1135,27 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadBackup(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CopyStack(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateTransfer(self, request, context):
-        """Starts a backup, restore or move, which continues without the caller.
+        """Starts transfers, which continue without the caller.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SendArchive(self, request_iterator, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1637,10 +1680,15 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesResponse.SerializeToString,
             ),
-            'ChooseVolumes': grpc.unary_unary_rpc_method_handler(
-                    servicer.ChooseVolumes,
-                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.FromString,
-                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.SerializeToString,
+            'ListGenerations': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListGenerations,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ListGenerationsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListGenerationsResponse.SerializeToString,
+            ),
+            'LeaveVolumes': grpc.unary_unary_rpc_method_handler(
+                    servicer.LeaveVolumes,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.LeaveVolumesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.LeaveVolumesResponse.SerializeToString,
             ),
             'CreateBackupTarget': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateBackupTarget,
@@ -1677,10 +1725,25 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsResponse.SerializeToString,
             ),
+            'ReadBackup': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadBackup,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.SerializeToString,
+            ),
+            'CopyStack': grpc.unary_unary_rpc_method_handler(
+                    servicer.CopyStack,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CopyStackRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CopyStackResponse.SerializeToString,
+            ),
             'CreateTransfer': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateTransfer,
                     request_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferResponse.SerializeToString,
+            ),
+            'SendArchive': grpc.stream_unary_rpc_method_handler(
+                    servicer.SendArchive,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveResponse.SerializeToString,
             ),
             'ListTransfers': grpc.unary_unary_rpc_method_handler(
                     servicer.ListTransfers,
@@ -3878,7 +3941,7 @@ class Control:
             _registered_method=True)
 
     @staticmethod
-    def ChooseVolumes(request,
+    def ListGenerations(request,
             target,
             options=(),
             channel_credentials=None,
@@ -3891,9 +3954,36 @@ class Control:
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/swarm.api.v1.Control/ChooseVolumes',
-            swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.SerializeToString,
-            swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.FromString,
+            '/swarm.api.v1.Control/ListGenerations',
+            swarm_dot_api_dot_v1_dot_control__pb2.ListGenerationsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.ListGenerationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def LeaveVolumes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/LeaveVolumes',
+            swarm_dot_api_dot_v1_dot_control__pb2.LeaveVolumesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.LeaveVolumesResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -4094,6 +4184,60 @@ class Control:
             _registered_method=True)
 
     @staticmethod
+    def ReadBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/ReadBackup',
+            swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyStack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CopyStack',
+            swarm_dot_api_dot_v1_dot_transfer__pb2.CopyStackRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_transfer__pb2.CopyStackResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def CreateTransfer(request,
             target,
             options=(),
@@ -4110,6 +4254,33 @@ class Control:
             '/swarm.api.v1.Control/CreateTransfer',
             swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SendArchive(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/swarm.api.v1.Control/SendArchive',
+            swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveResponse.FromString,
             options,
             channel_credentials,
             insecure,

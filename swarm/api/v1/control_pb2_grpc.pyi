@@ -133,8 +133,8 @@ class ControlStub:
     ListVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]
     """These two requests call the nodes directly."""
     RemoveVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]
-    ChooseVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ChooseVolumesRequest, _control_pb2.ChooseVolumesResponse]
-    """Says which nodes' volumes the tasks use. No data is deleted."""
+    ListGenerations: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListGenerationsRequest, _control_pb2.ListGenerationsResponse]
+    LeaveVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.LeaveVolumesRequest, _control_pb2.LeaveVolumesResponse]
     CreateBackupTarget: _grpc.UnaryUnaryMultiCallable[_backup_pb2.CreateBackupTargetRequest, _backup_pb2.CreateBackupTargetResponse]
     """The target is stored only if a manager can reach it, and the password fits what it holds."""
     ListBackupTargets: _grpc.UnaryUnaryMultiCallable[_backup_pb2.ListBackupTargetsRequest, _backup_pb2.ListBackupTargetsResponse]
@@ -145,8 +145,11 @@ class ControlStub:
     """No backup is deleted."""
     ListBackups: _grpc.UnaryUnaryMultiCallable[_backup_pb2.ListBackupsRequest, _backup_pb2.ListBackupsResponse]
     """Reads the repository, which can take several seconds."""
+    ReadBackup: _grpc.UnaryStreamMultiCallable[_backup_pb2.ReadBackupRequest, _backup_pb2.ReadBackupResponse]
+    CopyStack: _grpc.UnaryUnaryMultiCallable[_transfer_pb2.CopyStackRequest, _transfer_pb2.CopyStackResponse]
     CreateTransfer: _grpc.UnaryUnaryMultiCallable[_transfer_pb2.CreateTransferRequest, _transfer_pb2.CreateTransferResponse]
-    """Starts a backup, restore or move, which continues without the caller."""
+    """Starts transfers, which continue without the caller."""
+    SendArchive: _grpc.StreamUnaryMultiCallable[_transfer_pb2.SendArchiveRequest, _transfer_pb2.SendArchiveResponse]
     ListTransfers: _grpc.UnaryUnaryMultiCallable[_transfer_pb2.ListTransfersRequest, _transfer_pb2.ListTransfersResponse]
     CancelTransfer: _grpc.UnaryUnaryMultiCallable[_transfer_pb2.CancelTransferRequest, _transfer_pb2.CancelTransferResponse]
     GetTask: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetTaskRequest, _control_pb2.GetTaskResponse]
@@ -265,8 +268,8 @@ class ControlAsyncStub(ControlStub):
     ListVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]  # type: ignore[assignment]
     """These two requests call the nodes directly."""
     RemoveVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]  # type: ignore[assignment]
-    ChooseVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ChooseVolumesRequest, _control_pb2.ChooseVolumesResponse]  # type: ignore[assignment]
-    """Says which nodes' volumes the tasks use. No data is deleted."""
+    ListGenerations: _aio.UnaryUnaryMultiCallable[_control_pb2.ListGenerationsRequest, _control_pb2.ListGenerationsResponse]  # type: ignore[assignment]
+    LeaveVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.LeaveVolumesRequest, _control_pb2.LeaveVolumesResponse]  # type: ignore[assignment]
     CreateBackupTarget: _aio.UnaryUnaryMultiCallable[_backup_pb2.CreateBackupTargetRequest, _backup_pb2.CreateBackupTargetResponse]  # type: ignore[assignment]
     """The target is stored only if a manager can reach it, and the password fits what it holds."""
     ListBackupTargets: _aio.UnaryUnaryMultiCallable[_backup_pb2.ListBackupTargetsRequest, _backup_pb2.ListBackupTargetsResponse]  # type: ignore[assignment]
@@ -277,8 +280,11 @@ class ControlAsyncStub(ControlStub):
     """No backup is deleted."""
     ListBackups: _aio.UnaryUnaryMultiCallable[_backup_pb2.ListBackupsRequest, _backup_pb2.ListBackupsResponse]  # type: ignore[assignment]
     """Reads the repository, which can take several seconds."""
+    ReadBackup: _aio.UnaryStreamMultiCallable[_backup_pb2.ReadBackupRequest, _backup_pb2.ReadBackupResponse]  # type: ignore[assignment]
+    CopyStack: _aio.UnaryUnaryMultiCallable[_transfer_pb2.CopyStackRequest, _transfer_pb2.CopyStackResponse]  # type: ignore[assignment]
     CreateTransfer: _aio.UnaryUnaryMultiCallable[_transfer_pb2.CreateTransferRequest, _transfer_pb2.CreateTransferResponse]  # type: ignore[assignment]
-    """Starts a backup, restore or move, which continues without the caller."""
+    """Starts transfers, which continue without the caller."""
+    SendArchive: _aio.StreamUnaryMultiCallable[_transfer_pb2.SendArchiveRequest, _transfer_pb2.SendArchiveResponse]  # type: ignore[assignment]
     ListTransfers: _aio.UnaryUnaryMultiCallable[_transfer_pb2.ListTransfersRequest, _transfer_pb2.ListTransfersResponse]  # type: ignore[assignment]
     CancelTransfer: _aio.UnaryUnaryMultiCallable[_transfer_pb2.CancelTransferRequest, _transfer_pb2.CancelTransferResponse]  # type: ignore[assignment]
     GetTask: _aio.UnaryUnaryMultiCallable[_control_pb2.GetTaskRequest, _control_pb2.GetTaskResponse]  # type: ignore[assignment]
@@ -858,12 +864,18 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_control_pb2.RemoveVolumesResponse, _abc.Awaitable[_control_pb2.RemoveVolumesResponse]]: ...
 
     @_abc_1.abstractmethod
-    def ChooseVolumes(
+    def ListGenerations(
         self,
-        request: _control_pb2.ChooseVolumesRequest,
+        request: _control_pb2.ListGenerationsRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_control_pb2.ChooseVolumesResponse, _abc.Awaitable[_control_pb2.ChooseVolumesResponse]]:
-        """Says which nodes' volumes the tasks use. No data is deleted."""
+    ) -> _typing.Union[_control_pb2.ListGenerationsResponse, _abc.Awaitable[_control_pb2.ListGenerationsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def LeaveVolumes(
+        self,
+        request: _control_pb2.LeaveVolumesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.LeaveVolumesResponse, _abc.Awaitable[_control_pb2.LeaveVolumesResponse]]: ...
 
     @_abc_1.abstractmethod
     def CreateBackupTarget(
@@ -918,12 +930,33 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         """Reads the repository, which can take several seconds."""
 
     @_abc_1.abstractmethod
+    def ReadBackup(
+        self,
+        request: _backup_pb2.ReadBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_backup_pb2.ReadBackupResponse], _abc.AsyncIterator[_backup_pb2.ReadBackupResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CopyStack(
+        self,
+        request: _transfer_pb2.CopyStackRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_transfer_pb2.CopyStackResponse, _abc.Awaitable[_transfer_pb2.CopyStackResponse]]: ...
+
+    @_abc_1.abstractmethod
     def CreateTransfer(
         self,
         request: _transfer_pb2.CreateTransferRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_transfer_pb2.CreateTransferResponse, _abc.Awaitable[_transfer_pb2.CreateTransferResponse]]:
-        """Starts a backup, restore or move, which continues without the caller."""
+        """Starts transfers, which continue without the caller."""
+
+    @_abc_1.abstractmethod
+    def SendArchive(
+        self,
+        request_iterator: _MaybeAsyncIterator[_transfer_pb2.SendArchiveRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_transfer_pb2.SendArchiveResponse, _abc.Awaitable[_transfer_pb2.SendArchiveResponse]]: ...
 
     @_abc_1.abstractmethod
     def ListTransfers(

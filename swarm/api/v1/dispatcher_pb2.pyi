@@ -39,7 +39,6 @@ class SessionHello(_message.Message):
     STORE_VERSION_FIELD_NUMBER: _builtins.int
     ROUTES_VERSION_FIELD_NUMBER: _builtins.int
     ROUTED_NETWORKS_FIELD_NUMBER: _builtins.int
-    VOLUME_MARKS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Address other nodes reach this one at, without a port."""
     incarnation: _builtins.int
@@ -53,10 +52,6 @@ class SessionHello(_message.Message):
     def description(self) -> _node_pb2.NodeDescription: ...
     @_builtins.property
     def routed_networks(self) -> Global___RoutedNetworks: ...
-    @_builtins.property
-    def volume_marks(self) -> _node_pb2.VolumeMarks:
-        """The last marks that a manager has sent."""
-
     def __init__(
         self,
         *,
@@ -66,11 +61,10 @@ class SessionHello(_message.Message):
         store_version: _builtins.int = ...,
         routes_version: _builtins.int = ...,
         routed_networks: Global___RoutedNetworks | None = ...,
-        volume_marks: _node_pb2.VolumeMarks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "routed_networks", b"routed_networks", "volume_marks", b"volume_marks"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "routed_networks", b"routed_networks"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "incarnation", b"incarnation", "routed_networks", b"routed_networks", "routes_version", b"routes_version", "store_version", b"store_version", "volume_marks", b"volume_marks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "incarnation", b"incarnation", "routed_networks", b"routed_networks", "routes_version", b"routes_version", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -556,8 +550,7 @@ class Assignments(_message.Message):
     REMOVED_CONFIG_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_LOGIN_IDS_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
-    VOLUME_STEPS_FIELD_NUMBER: _builtins.int
-    VOLUME_MARKS_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     store_version: _builtins.int
     """The store version that the assignments are based on. Agents reject older versions."""
@@ -594,12 +587,8 @@ class Assignments(_message.Message):
         """Ids of the services whose registry credentials the node no longer needs."""
 
     @_builtins.property
-    def volume_steps(self) -> _transfer_pb2.VolumeSteps:
-        """Set if the node's steps have changed, or if `complete` is."""
-
-    @_builtins.property
-    def volume_marks(self) -> _node_pb2.VolumeMarks:
-        """If set, these replace the marks that the agent has stored."""
+    def data(self) -> _transfer_pb2.DataAssignments:
+        """Set if the node's datasets or steps have changed, or if `complete` is."""
 
     def __init__(
         self,
@@ -616,12 +605,11 @@ class Assignments(_message.Message):
         removed_config_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_login_ids: _abc.Iterable[_builtins.str] | None = ...,
         data_path_port: _builtins.int = ...,
-        volume_steps: _transfer_pb2.VolumeSteps | None = ...,
-        volume_marks: _node_pb2.VolumeMarks | None = ...,
+        data: _transfer_pb2.DataAssignments | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes", "volume_marks", b"volume_marks", "volume_steps", b"volume_steps"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "routes", b"routes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "late_task_ids", b"late_task_ids", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "routes", b"routes", "store_version", b"store_version", "tasks", b"tasks", "volume_marks", b"volume_marks", "volume_steps", b"volume_steps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data", b"data", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "late_task_ids", b"late_task_ids", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "routes", b"routes", "store_version", b"store_version", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

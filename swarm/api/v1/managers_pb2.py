@@ -28,15 +28,15 @@ from swarm.api.v1 import logs_pb2 as swarm_dot_api_dot_v1_dot_logs__pb2
 from swarm.api.v1 import node_pb2 as swarm_dot_api_dot_v1_dot_node__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/managers.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/attach.proto\x1a\x1dswarm/api/v1/dispatcher.proto\x1a\x17swarm/api/v1/logs.proto\x1a\x17swarm/api/v1/node.proto\"N\n\x0fJoinRaftRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x14\n\x0cjoin_address\x18\x02 \x01(\t\x12\x14\n\x0clast_raft_id\x18\x03 \x01(\x04\"J\n\x10JoinRaftResponse\x12\x0f\n\x07raft_id\x18\x01 \x01(\x04\x12%\n\x07members\x18\x02 \x03(\x0b\x32\x14.swarm.api.v1.Member\"\x12\n\x10LeaveRaftRequest\"\x13\n\x11LeaveRaftResponse\"\xe1\x01\n\rNodeHeartbeat\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0e\n\x06\x61ge_ns\x18\x02 \x01(\x03\x12\x32\n\x0b\x64\x65scription\x18\x03 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0f\n\x07goodbye\x18\x05 \x01(\x08\x12\x12\n\nrestarting\x18P \x01(\x08\x12\x13\n\nsession_id\x18\x8e\x02 \x01(\t\x12\x30\n\x0cvolume_marks\x18\xc0\x02 \x01(\x0b\x32\x19.swarm.api.v1.VolumeMarks\"A\n\nSessionEnd\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\nsession_id\x18\x02 \x01(\t\x12\x0e\n\x06\x61ge_ns\x18\x03 \x01(\x03\"\x9d\x01\n\nRelayBatch\x12*\n\x05nodes\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.NodeHeartbeat\x12\x30\n\x08statuses\x18\x02 \x03(\x0b\x32\x1e.swarm.api.v1.TaskStatusUpdate\x12\x31\n\x0e\x65nded_sessions\x18\x8e\x02 \x03(\x0b\x32\x18.swarm.api.v1.SessionEnd\"\x0e\n\x0cRelaySummary\"\x13\n\x11RaftStatusRequest\"\x80\x01\n\nRaftStatus\x12$\n\x04role\x18\x01 \x01(\x0e\x32\x16.swarm.api.v1.RaftRole\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x03 \x01(\x04\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x11\n\tlog_bytes\x18\x05 \x01(\x04\"$\n\x10SaveStateRequest\x12\x10\n\x08password\x18\x01 \x01(\t\"E\n\x11SaveStateResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x11\n\timage_ids\x18\x02 \x03(\t\x12\x0f\n\x07warning\x18\x03 \x01(\t*\x7f\n\x08RaftRole\x12\x15\n\x11RAFT_ROLE_UNKNOWN\x10\x00\x12\x16\n\x12RAFT_ROLE_FOLLOWER\x10\x01\x12\x17\n\x13RAFT_ROLE_CANDIDATE\x10\x02\x12\x14\n\x10RAFT_ROLE_LEADER\x10\x03\x12\x15\n\x11RAFT_ROLE_LEARNER\x10\x04\x32\xb8\x03\n\x08Managers\x12J\n\rGetRaftStatus\x12\x1f.swarm.api.v1.RaftStatusRequest\x1a\x18.swarm.api.v1.RaftStatus\x12I\n\x08JoinRaft\x12\x1d.swarm.api.v1.JoinRaftRequest\x1a\x1e.swarm.api.v1.JoinRaftResponse\x12?\n\x05Relay\x12\x18.swarm.api.v1.RelayBatch\x1a\x1a.swarm.api.v1.RelaySummary(\x01\x12?\n\x04Logs\x12\x1d.swarm.api.v1.LogSubscription\x1a\x16.swarm.api.v1.LogBatch0\x01\x12\x43\n\x06\x41ttach\x12\x19.swarm.api.v1.AttachInput\x1a\x1a.swarm.api.v1.AttachOutput(\x01\x30\x01\x12N\n\tSaveState\x12\x1e.swarm.api.v1.SaveStateRequest\x1a\x1f.swarm.api.v1.SaveStateResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/managers.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/attach.proto\x1a\x1dswarm/api/v1/dispatcher.proto\x1a\x17swarm/api/v1/logs.proto\x1a\x17swarm/api/v1/node.proto\"N\n\x0fJoinRaftRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x14\n\x0cjoin_address\x18\x02 \x01(\t\x12\x14\n\x0clast_raft_id\x18\x03 \x01(\x04\"J\n\x10JoinRaftResponse\x12\x0f\n\x07raft_id\x18\x01 \x01(\x04\x12%\n\x07members\x18\x02 \x03(\x0b\x32\x14.swarm.api.v1.Member\"\x12\n\x10LeaveRaftRequest\"\x13\n\x11LeaveRaftResponse\"\xaf\x01\n\rNodeHeartbeat\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0e\n\x06\x61ge_ns\x18\x02 \x01(\x03\x12\x32\n\x0b\x64\x65scription\x18\x03 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0f\n\x07goodbye\x18\x05 \x01(\x08\x12\x12\n\nrestarting\x18P \x01(\x08\x12\x13\n\nsession_id\x18\x8e\x02 \x01(\t\"A\n\nSessionEnd\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\nsession_id\x18\x02 \x01(\t\x12\x0e\n\x06\x61ge_ns\x18\x03 \x01(\x03\"\x9d\x01\n\nRelayBatch\x12*\n\x05nodes\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.NodeHeartbeat\x12\x30\n\x08statuses\x18\x02 \x03(\x0b\x32\x1e.swarm.api.v1.TaskStatusUpdate\x12\x31\n\x0e\x65nded_sessions\x18\x8e\x02 \x03(\x0b\x32\x18.swarm.api.v1.SessionEnd\"\x0e\n\x0cRelaySummary\"\x13\n\x11RaftStatusRequest\"\x80\x01\n\nRaftStatus\x12$\n\x04role\x18\x01 \x01(\x0e\x32\x16.swarm.api.v1.RaftRole\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x03 \x01(\x04\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x11\n\tlog_bytes\x18\x05 \x01(\x04\"$\n\x10SaveStateRequest\x12\x10\n\x08password\x18\x01 \x01(\t\"E\n\x11SaveStateResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x11\n\timage_ids\x18\x02 \x03(\t\x12\x0f\n\x07warning\x18\x03 \x01(\t*\x7f\n\x08RaftRole\x12\x15\n\x11RAFT_ROLE_UNKNOWN\x10\x00\x12\x16\n\x12RAFT_ROLE_FOLLOWER\x10\x01\x12\x17\n\x13RAFT_ROLE_CANDIDATE\x10\x02\x12\x14\n\x10RAFT_ROLE_LEADER\x10\x03\x12\x15\n\x11RAFT_ROLE_LEARNER\x10\x04\x32\xb8\x03\n\x08Managers\x12J\n\rGetRaftStatus\x12\x1f.swarm.api.v1.RaftStatusRequest\x1a\x18.swarm.api.v1.RaftStatus\x12I\n\x08JoinRaft\x12\x1d.swarm.api.v1.JoinRaftRequest\x1a\x1e.swarm.api.v1.JoinRaftResponse\x12?\n\x05Relay\x12\x18.swarm.api.v1.RelayBatch\x1a\x1a.swarm.api.v1.RelaySummary(\x01\x12?\n\x04Logs\x12\x1d.swarm.api.v1.LogSubscription\x1a\x16.swarm.api.v1.LogBatch0\x01\x12\x43\n\x06\x41ttach\x12\x19.swarm.api.v1.AttachInput\x1a\x1a.swarm.api.v1.AttachOutput(\x01\x30\x01\x12N\n\tSaveState\x12\x1e.swarm.api.v1.SaveStateRequest\x1a\x1f.swarm.api.v1.SaveStateResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.managers_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_RAFTROLE']._serialized_start=1082
-  _globals['_RAFTROLE']._serialized_end=1209
+  _globals['_RAFTROLE']._serialized_start=1032
+  _globals['_RAFTROLE']._serialized_end=1159
   _globals['_JOINRAFTREQUEST']._serialized_start=153
   _globals['_JOINRAFTREQUEST']._serialized_end=231
   _globals['_JOINRAFTRESPONSE']._serialized_start=233
@@ -46,21 +46,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LEAVERAFTRESPONSE']._serialized_start=329
   _globals['_LEAVERAFTRESPONSE']._serialized_end=348
   _globals['_NODEHEARTBEAT']._serialized_start=351
-  _globals['_NODEHEARTBEAT']._serialized_end=576
-  _globals['_SESSIONEND']._serialized_start=578
-  _globals['_SESSIONEND']._serialized_end=643
-  _globals['_RELAYBATCH']._serialized_start=646
-  _globals['_RELAYBATCH']._serialized_end=803
-  _globals['_RELAYSUMMARY']._serialized_start=805
-  _globals['_RELAYSUMMARY']._serialized_end=819
-  _globals['_RAFTSTATUSREQUEST']._serialized_start=821
-  _globals['_RAFTSTATUSREQUEST']._serialized_end=840
-  _globals['_RAFTSTATUS']._serialized_start=843
-  _globals['_RAFTSTATUS']._serialized_end=971
-  _globals['_SAVESTATEREQUEST']._serialized_start=973
-  _globals['_SAVESTATEREQUEST']._serialized_end=1009
-  _globals['_SAVESTATERESPONSE']._serialized_start=1011
-  _globals['_SAVESTATERESPONSE']._serialized_end=1080
-  _globals['_MANAGERS']._serialized_start=1212
-  _globals['_MANAGERS']._serialized_end=1652
+  _globals['_NODEHEARTBEAT']._serialized_end=526
+  _globals['_SESSIONEND']._serialized_start=528
+  _globals['_SESSIONEND']._serialized_end=593
+  _globals['_RELAYBATCH']._serialized_start=596
+  _globals['_RELAYBATCH']._serialized_end=753
+  _globals['_RELAYSUMMARY']._serialized_start=755
+  _globals['_RELAYSUMMARY']._serialized_end=769
+  _globals['_RAFTSTATUSREQUEST']._serialized_start=771
+  _globals['_RAFTSTATUSREQUEST']._serialized_end=790
+  _globals['_RAFTSTATUS']._serialized_start=793
+  _globals['_RAFTSTATUS']._serialized_end=921
+  _globals['_SAVESTATEREQUEST']._serialized_start=923
+  _globals['_SAVESTATEREQUEST']._serialized_end=959
+  _globals['_SAVESTATERESPONSE']._serialized_start=961
+  _globals['_SAVESTATERESPONSE']._serialized_end=1030
+  _globals['_MANAGERS']._serialized_start=1162
+  _globals['_MANAGERS']._serialized_end=1602
 # @@protoc_insertion_point(module_scope)

@@ -135,7 +135,6 @@ class NodeHeartbeat(_message.Message):
     GOODBYE_FIELD_NUMBER: _builtins.int
     RESTARTING_FIELD_NUMBER: _builtins.int
     SESSION_ID_FIELD_NUMBER: _builtins.int
-    VOLUME_MARKS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     age_ns: _builtins.int
     """The age of the heartbeat when this message was sent."""
@@ -148,10 +147,6 @@ class NodeHeartbeat(_message.Message):
     def description(self) -> _node_pb2.NodeDescription:
         """Set when the agent has just connected or its description has changed."""
 
-    @_builtins.property
-    def volume_marks(self) -> _node_pb2.VolumeMarks:
-        """Set together with the description, if the node's row has `recovered_from`."""
-
     def __init__(
         self,
         *,
@@ -162,11 +157,10 @@ class NodeHeartbeat(_message.Message):
         goodbye: _builtins.bool = ...,
         restarting: _builtins.bool = ...,
         session_id: _builtins.str = ...,
-        volume_marks: _node_pb2.VolumeMarks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "volume_marks", b"volume_marks"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_ns", b"age_ns", "description", b"description", "goodbye", b"goodbye", "node_id", b"node_id", "restarting", b"restarting", "session_id", b"session_id", "volume_marks", b"volume_marks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_ns", b"age_ns", "description", b"description", "goodbye", b"goodbye", "node_id", b"node_id", "restarting", b"restarting", "session_id", b"session_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

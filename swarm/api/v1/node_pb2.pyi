@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from swarm.api.v1 import dataset_pb2 as _dataset_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
@@ -147,7 +148,7 @@ class DrainInTurn(_message.Message):
     stop_stateful: _builtins.bool
     """If true, tasks whose data is on the node stop until it is active again. Otherwise they stay."""
     move_volumes: _builtins.bool
-    """If true, the node's volumes move to other nodes with their tasks, one group at a time."""
+    """If true, the node's datasets move to other nodes with their tasks, one at a time."""
     def __init__(
         self,
         *,
@@ -264,146 +265,6 @@ class EngineDescription(_message.Message):
 Global___EngineDescription: _TypeAlias = EngineDescription  # noqa: Y015
 
 @_typing.final
-class NodeVolume(_message.Message):
-    """A volume whose data is on the node's own disk."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    SERVICE_ID_FIELD_NUMBER: _builtins.int
-    SLOT_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    service_id: _builtins.str
-    """For an anonymous volume, the service and slot whose tasks mount it. The slot is 0 in a global
-    service.
-    """
-    slot: _builtins.int
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        service_id: _builtins.str = ...,
-        slot: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "service_id", b"service_id", "slot", b"slot"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___NodeVolume: _TypeAlias = NodeVolume  # noqa: Y015
-
-@_typing.final
-class StorePosition(_message.Message):
-    """A point in the cluster's history."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    INCARNATION_FIELD_NUMBER: _builtins.int
-    STORE_VERSION_FIELD_NUMBER: _builtins.int
-    incarnation: _builtins.int
-    store_version: _builtins.int
-    def __init__(
-        self,
-        *,
-        incarnation: _builtins.int = ...,
-        store_version: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "store_version", b"store_version"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___StorePosition: _TypeAlias = StorePosition  # noqa: Y015
-
-@_typing.final
-class VolumeMark(_message.Message):
-    """The part of a VolumeRecord that the volume's node keeps on its own disk (docs/design/data.md)."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    ABANDONED_FIELD_NUMBER: _builtins.int
-    SLOTS_FIELD_NUMBER: _builtins.int
-    HAS_LINEAGE_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    abandoned: _builtins.bool
-    has_lineage: _builtins.bool
-    """True if `volume create --from` has copied the volume, or made it. The service may have moved
-    on.
-    """
-    @_builtins.property
-    def slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The slots of the replicas that have written to the volume."""
-
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        abandoned: _builtins.bool = ...,
-        slots: _abc.Iterable[_builtins.int] | None = ...,
-        has_lineage: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "has_lineage", b"has_lineage", "name", b"name", "slots", b"slots"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___VolumeMark: _TypeAlias = VolumeMark  # noqa: Y015
-
-@_typing.final
-class VolumeMarks(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    POSITION_FIELD_NUMBER: _builtins.int
-    MARKS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def position(self) -> Global___StorePosition: ...
-    @_builtins.property
-    def marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeMark]: ...
-    def __init__(
-        self,
-        *,
-        position: Global___StorePosition | None = ...,
-        marks: _abc.Iterable[Global___VolumeMark] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["position", b"position"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["marks", b"marks", "position", b"position"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___VolumeMarks: _TypeAlias = VolumeMarks  # noqa: Y015
-
-@_typing.final
-class VolumeKey(_message.Message):
-    """Lets a machine that leaves and joins again prove that it has its former node's volumes."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    DIGEST_FIELD_NUMBER: _builtins.int
-    FORMER_FIELD_NUMBER: _builtins.int
-    digest: _builtins.bytes
-    """The SHA-256 digest of a random key, which the machine keeps secret while it is this node."""
-    former: _builtins.bytes
-    """The key that the machine had as its former node."""
-    def __init__(
-        self,
-        *,
-        digest: _builtins.bytes = ...,
-        former: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "former", b"former"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___VolumeKey: _TypeAlias = VolumeKey  # noqa: Y015
-
-@_typing.final
 class PortFault(_message.Message):
     """An ingress port on which the node can't listen, usually because another program uses it."""
 
@@ -466,18 +327,15 @@ class NodeDescription(_message.Message):
     RESOURCES_FIELD_NUMBER: _builtins.int
     ENGINE_FIELD_NUMBER: _builtins.int
     IMAGES_FIELD_NUMBER: _builtins.int
-    VOLUMES_FIELD_NUMBER: _builtins.int
-    VOLUME_KEY_FIELD_NUMBER: _builtins.int
+    OUTSIDE_VOLUMES_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
     DATA_PATH_FIELD_NUMBER: _builtins.int
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
     CONDITIONS_FIELD_NUMBER: _builtins.int
     STEP_RESULTS_FIELD_NUMBER: _builtins.int
     ROOT_IDS_FIELD_NUMBER: _builtins.int
-    OLD_KEPT_BYTES_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
-    old_kept_bytes: _builtins.int
-    """The size of the data that restores replaced a month ago. Each folder counts for one week."""
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
     @_builtins.property
@@ -487,11 +345,15 @@ class NodeDescription(_message.Message):
     @_builtins.property
     def images(self) -> _image_pb2.NodeImages: ...
     @_builtins.property
-    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
-        """The node's volumes, sorted by name. The list may be incomplete, and never attracts a task."""
+    def outside_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the runtime's own local volumes that have files, such as those of Docker Compose.
+        No service starts on a new, empty volume of such a name. The list may be incomplete.
+        """
 
     @_builtins.property
-    def volume_key(self) -> Global___VolumeKey: ...
+    def data(self) -> _dataset_pb2.DataReport:
+        """Unset until the agent has got assignments."""
+
     @_builtins.property
     def data_path(self) -> _network_pb2.DataPath: ...
     @_builtins.property
@@ -520,19 +382,18 @@ class NodeDescription(_message.Message):
         resources: _types_pb2.Resources | None = ...,
         engine: Global___EngineDescription | None = ...,
         images: _image_pb2.NodeImages | None = ...,
-        volumes: _abc.Iterable[Global___NodeVolume] | None = ...,
-        volume_key: Global___VolumeKey | None = ...,
+        outside_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        data: _dataset_pb2.DataReport | None = ...,
         data_path: _network_pb2.DataPath | None = ...,
         port_faults: _abc.Iterable[Global___PortFault] | None = ...,
         routes: _abc.Iterable[_builtins.str] | None = ...,
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         step_results: _abc.Iterable[_transfer_pb2.StepResult] | None = ...,
         root_ids: _abc.Iterable[_builtins.str] | None = ...,
-        old_kept_bytes: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources", "volume_key", b"volume_key"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "old_kept_bytes", b"old_kept_bytes", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data", b"data", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "outside_volumes", b"outside_volumes", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -581,7 +442,7 @@ class Node(_message.Message):
     CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
-    RECOVERED_FROM_FIELD_NUMBER: _builtins.int
+    REPORTED_INCARNATION_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """25 characters of base36, from the digest of the node's public key, which never changes."""
     role: Global___NodeRole.ValueType
@@ -590,6 +451,8 @@ class Node(_message.Message):
     """The certificate issued last, for inspect's TLS information."""
     number: _builtins.int
     """A unique number from 1 to 32767. The addresses of the node's router are derived from it."""
+    reported_incarnation: _builtins.int
+    """The incarnation in which the leader has read the node's first DataReport. It believes no other."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -601,10 +464,6 @@ class Node(_message.Message):
     @_builtins.property
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the node is in quarantine. It gets no new tasks."""
-
-    @_builtins.property
-    def recovered_from(self) -> Global___StorePosition:
-        """The state from which the cluster was recovered. It is set until the node has sent its marks."""
 
     def __init__(
         self,
@@ -618,13 +477,15 @@ class Node(_message.Message):
         certificate_pem: _builtins.bytes = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         number: _builtins.int = ...,
-        recovered_from: Global___StorePosition | None = ...,
+        reported_incarnation: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "quarantine", b"quarantine", "recovered_from", b"recovered_from", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_reported_incarnation", b"_reported_incarnation", "description", b"description", "meta", b"meta", "quarantine", b"quarantine", "reported_incarnation", b"reported_incarnation", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "recovered_from", b"recovered_from", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_reported_incarnation", b"_reported_incarnation", "certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "reported_incarnation", b"reported_incarnation", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__reported_incarnation: _TypeAlias = _typing.Literal["reported_incarnation"]  # noqa: Y015
+    _WhichOneofArgType__reported_incarnation: _TypeAlias = _typing.Literal["_reported_incarnation", b"_reported_incarnation"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__reported_incarnation) -> _WhichOneofReturnType__reported_incarnation | None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
 

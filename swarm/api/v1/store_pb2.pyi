@@ -13,6 +13,7 @@ from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import cluster_pb2 as _cluster_pb2
 from swarm.api.v1 import config_pb2 as _config_pb2
+from swarm.api.v1 import dataset_pb2 as _dataset_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
@@ -52,7 +53,7 @@ class _TableEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Table.ValueType
     TABLE_NETWORK: _Table.ValueType  # 7
     TABLE_VOLUME: _Table.ValueType  # 8
     TABLE_RELEASE: _Table.ValueType  # 9
-    TABLE_VOLUME_RECORD: _Table.ValueType  # 10
+    TABLE_DATASET: _Table.ValueType  # 10
     TABLE_CHANNEL: _Table.ValueType  # 11
     TABLE_BACKUP_TARGET: _Table.ValueType  # 12
     TABLE_TRANSFER: _Table.ValueType  # 13
@@ -73,7 +74,7 @@ TABLE_MEMBER: Table.ValueType  # 6
 TABLE_NETWORK: Table.ValueType  # 7
 TABLE_VOLUME: Table.ValueType  # 8
 TABLE_RELEASE: Table.ValueType  # 9
-TABLE_VOLUME_RECORD: Table.ValueType  # 10
+TABLE_DATASET: Table.ValueType  # 10
 TABLE_CHANNEL: Table.ValueType  # 11
 TABLE_BACKUP_TARGET: Table.ValueType  # 12
 TABLE_TRANSFER: Table.ValueType  # 13
@@ -135,7 +136,7 @@ class Object(_message.Message):
     NETWORK_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
-    VOLUME_RECORD_FIELD_NUMBER: _builtins.int
+    DATASET_FIELD_NUMBER: _builtins.int
     CHANNEL_FIELD_NUMBER: _builtins.int
     BACKUP_TARGET_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
@@ -162,7 +163,7 @@ class Object(_message.Message):
     @_builtins.property
     def release(self) -> _release_pb2.Release: ...
     @_builtins.property
-    def volume_record(self) -> _volume_pb2.VolumeRecord: ...
+    def dataset(self) -> _dataset_pb2.Dataset: ...
     @_builtins.property
     def channel(self) -> _problem_pb2.Channel: ...
     @_builtins.property
@@ -189,7 +190,7 @@ class Object(_message.Message):
         network: _network_pb2.Network | None = ...,
         volume: _volume_pb2.Volume | None = ...,
         release: _release_pb2.Release | None = ...,
-        volume_record: _volume_pb2.VolumeRecord | None = ...,
+        dataset: _dataset_pb2.Dataset | None = ...,
         channel: _problem_pb2.Channel | None = ...,
         backup_target: _backup_pb2.BackupTarget | None = ...,
         transfer: _transfer_pb2.Transfer | None = ...,
@@ -198,11 +199,11 @@ class Object(_message.Message):
         config: _config_pb2.Config | None = ...,
         image: _image_pb2.Image | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "dataset", b"dataset", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "dataset", b"dataset", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "volume_record", "channel", "backup_target", "transfer", "user", "secret", "config", "image"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "dataset", "channel", "backup_target", "transfer", "user", "secret", "config", "image"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

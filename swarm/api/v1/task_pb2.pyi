@@ -201,6 +201,7 @@ class TaskStatus(_message.Message):
     CAUSE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     TARGETS_FIELD_NUMBER: _builtins.int
+    DECLARED_PATHS_FIELD_NUMBER: _builtins.int
     FOUND_PATHS_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
     NODE_AT_FAULT_FIELD_NUMBER: _builtins.int
@@ -229,6 +230,12 @@ class TaskStatus(_message.Message):
         """Maps each anonymous volume in `data` to its path in the container."""
 
     @_builtins.property
+    def declared_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The image's VOLUME paths that the task has no volume for. It stays PREPARING until it gets
+        them, or is replaced by a task on another node.
+        """
+
+    @_builtins.property
     def found_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The sources with `bind_create_source` that were a file, or a read-only folder with files."""
 
@@ -244,13 +251,14 @@ class TaskStatus(_message.Message):
         cause: Global___TaskCause.ValueType = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
         targets: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        declared_paths: _abc.Iterable[_builtins.str] | None = ...,
         found_paths: _abc.Iterable[_builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
         node_at_fault: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "targets", b"targets", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "targets", b"targets", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -258,34 +266,35 @@ Global___TaskStatus: _TypeAlias = TaskStatus  # noqa: Y015
 
 @_typing.final
 class TaskVolume(_message.Message):
-    """A local volume that a task mounts, with the placeholders in its name filled in."""
+    """A volume or folder of a dataset that a task mounts. Other volumes belong to the node's runtime."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
     WRITABLE_FIELD_NUMBER: _builtins.int
-    MUST_EXIST_FIELD_NUMBER: _builtins.int
-    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    DATASET_ID_FIELD_NUMBER: _builtins.int
+    GENERATION_ID_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The placeholders are filled in."""
     writable: _builtins.bool
-    must_exist: _builtins.bool
-    """If true, the agent rejects the task instead of creating an empty volume."""
-    service_id: _builtins.str
-    """These are set for an anonymous volume, as in its VolumeRecord."""
+    dataset_id: _builtins.str
+    """Both are empty if the task gets an empty volume that ends with it."""
+    generation_id: _builtins.str
     target: _builtins.str
+    """The path of an unnamed volume. It is mounted if the spec or the image asks for a volume there."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         writable: _builtins.bool = ...,
-        must_exist: _builtins.bool = ...,
-        service_id: _builtins.str = ...,
+        dataset_id: _builtins.str = ...,
+        generation_id: _builtins.str = ...,
         target: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["must_exist", b"must_exist", "name", b"name", "service_id", b"service_id", "target", b"target", "writable", b"writable"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dataset_id", b"dataset_id", "generation_id", b"generation_id", "name", b"name", "target", b"target", "writable", b"writable"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -414,7 +423,7 @@ class Task(_message.Message):
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskVolume]:
-        """Set when the task is assigned to a node. Each volume has a VolumeRecord."""
+        """Set when the task is assigned to a node. Volumes that only its agent can find are added later."""
 
     @_builtins.property
     def required_paths(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:

@@ -3,6 +3,8 @@
 import grpc
 import warnings
 
+from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
+from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
 from swarm.api.v1 import volume_pb2 as swarm_dot_api_dot_v1_dot_volume__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
@@ -40,6 +42,11 @@ class VolumeNodeStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeVolumesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeVolumesResponse.FromString,
                 _registered_method=True)
+        self.Measure = channel.unary_unary(
+                '/swarm.api.v1.VolumeNode/Measure',
+                request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsResponse.FromString,
+                _registered_method=True)
         self.Remove = channel.unary_unary(
                 '/swarm.api.v1.VolumeNode/Remove',
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesRequest.SerializeToString,
@@ -55,6 +62,16 @@ class VolumeNodeStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryResponse.FromString,
                 _registered_method=True)
+        self.DumpBackup = channel.unary_stream(
+                '/swarm.api.v1.VolumeNode/DumpBackup',
+                request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.DumpBackupRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.FromString,
+                _registered_method=True)
+        self.WriteArchive = channel.stream_unary(
+                '/swarm.api.v1.VolumeNode/WriteArchive',
+                request_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveResponse.FromString,
+                _registered_method=True)
 
 
 class VolumeNodeServicer:
@@ -62,6 +79,12 @@ class VolumeNodeServicer:
     """
 
     def List(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Measure(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -87,6 +110,20 @@ class VolumeNodeServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DumpBackup(self, request, context):
+        """The same holds for this call.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WriteArchive(self, request_iterator, context):
+        """Feeds an ImportStep. The call waits a little for that step to begin.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_VolumeNodeServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -94,6 +131,11 @@ def add_VolumeNodeServicer_to_server(servicer, server):
                     servicer.List,
                     request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeVolumesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeVolumesResponse.SerializeToString,
+            ),
+            'Measure': grpc.unary_unary_rpc_method_handler(
+                    servicer.Measure,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsResponse.SerializeToString,
             ),
             'Remove': grpc.unary_unary_rpc_method_handler(
                     servicer.Remove,
@@ -109,6 +151,16 @@ def add_VolumeNodeServicer_to_server(servicer, server):
                     servicer.ReadRepository,
                     request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryResponse.SerializeToString,
+            ),
+            'DumpBackup': grpc.unary_stream_rpc_method_handler(
+                    servicer.DumpBackup,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.DumpBackupRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.SerializeToString,
+            ),
+            'WriteArchive': grpc.stream_unary_rpc_method_handler(
+                    servicer.WriteArchive,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -139,6 +191,33 @@ class VolumeNode:
             '/swarm.api.v1.VolumeNode/List',
             swarm_dot_api_dot_v1_dot_volume__pb2.NodeVolumesRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_volume__pb2.NodeVolumesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Measure(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.VolumeNode/Measure',
+            swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -220,6 +299,60 @@ class VolumeNode:
             '/swarm.api.v1.VolumeNode/ReadRepository',
             swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DumpBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.VolumeNode/DumpBackup',
+            swarm_dot_api_dot_v1_dot_volume__pb2.DumpBackupRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WriteArchive(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/swarm.api.v1.VolumeNode/WriteArchive',
+            swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_transfer__pb2.SendArchiveResponse.FromString,
             options,
             channel_credentials,
             insecure,
