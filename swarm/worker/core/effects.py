@@ -36,7 +36,34 @@ class ListRuntime:
 
 @dataclass(frozen=True, slots=True)
 class ListVolumes:
-    """List the volumes on the disk. The result is VolumesListed or VolumesListFailed."""
+    """List the volumes outside the cluster. The result is VolumesListed or VolumesListFailed."""
+
+
+@dataclass(frozen=True, slots=True)
+class ListGenerations:
+    """Read the generations' folders. The result is GenerationsListed or GenerationsListFailed."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreManifest:
+    """Write a generation's manifest durably, and then complete the generation unless it is.
+
+    That takes over the folders in `generation.takes`, and puts the node's folders in place. The
+    result is GenerationChanged.
+    """
+
+    manifest: api.Dataset
+
+    @property
+    def generation_id(self) -> str:
+        return self.manifest.generation.id
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteGeneration:
+    """Delete a generation, or a transfer's working files. The result is GenerationChanged."""
+
+    generation_id: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,14 +100,14 @@ class KeepImages:
 
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """Create a task's container. The result is Prepared or PrepareFailed."""
+    """Create a task's container. The result is Prepared, PathsDeclared or PrepareFailed."""
 
     run: TaskRun
 
 
 @dataclass(frozen=True, slots=True)
 class CancelPrepare:
-    """Cancel the creation of a task's container. The result is Prepared or PrepareFailed."""
+    """Cancel the creation of a task's container. The result is one of Prepare's."""
 
     task_id: str
 
@@ -353,32 +380,13 @@ class RunStep:
 
 
 @dataclass(frozen=True, slots=True)
-class ContinueStep:
-    """Answer StepWaits. A step ignores this if it no longer waits for that stage.
-
-    `is_together` is True if the leader has seen this very pause before it let any part resume.
-    """
-
-    step_id: str
-    stage: api.BackupStage.ValueType
-    is_together: bool
-
-
-@dataclass(frozen=True, slots=True)
 class CancelStep:
     """End a running step. Its StepEnded follows once none of its programs runs any more."""
 
     step_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class KeepTransferFiles:
-    """Delete the staging folders and other working files of all transfers except these."""
-
-    transfer_ids: Sequence[str]
-
-
-StepEffect = RunStep | ContinueStep | CancelStep | KeepTransferFiles
+DataEffect = ListGenerations | StoreManifest | DeleteGeneration | RunStep | CancelStep
 
 TaskEffect = (
     Prepare | CancelPrepare | FindOutsideWriters | Start | Wait | WatchHealth | Stop | Remove
@@ -409,7 +417,7 @@ Effect = (
     | RestartAnnounced
     | AllStopped
     | Warn
-    | StepEffect
+    | DataEffect
     | TaskEffect
     | NetworkEffect
 )

@@ -24,6 +24,16 @@ class Row(NamedTuple):
     value: bytes
 
 
+class StoredGeneration(NamedTuple):
+    """A generation on the disk. Without a manifest, it is a transfer's unfinished work."""
+
+    manifest: api.Dataset | None = None
+    # The names of the volumes and folders whose files are stored with the generation.
+    volumes: frozenset[str] = frozenset()
+    # True once StoreManifest has taken over all that the generation takes.
+    is_complete: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class Loaded:
     """The agent's first event, which carries its database rows and the node's description.
@@ -40,6 +50,7 @@ class Loaded:
     address: str
     grpc_ports: Sequence[int] = ()
     boot: str = ""
+    generations: Mapping[str, StoredGeneration] = field(default_factory=dict[str, StoredGeneration])
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,9 +82,28 @@ class RuntimeListFailed:
 
 @dataclass(frozen=True, slots=True)
 class VolumesListed:
-    """The runtime has listed the volumes on this node's disk."""
+    """The runtime has listed its own volumes that have files, and are outside the cluster."""
 
-    volumes: Sequence[api.NodeVolume]
+    names: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class GenerationsListed:
+    # Maps the id of a generation or a transfer to its folder.
+    found: Mapping[str, StoredGeneration]
+
+
+@dataclass(frozen=True, slots=True)
+class GenerationsListFailed:
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
+class GenerationChanged:
+    """StoreManifest or DeleteGeneration has ended. After an error, a part of it may be done."""
+
+    generation_id: str
+    error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +113,7 @@ class VolumesListFailed:
 
 @dataclass(frozen=True, slots=True)
 class VolumesRemoved:
-    """A user has removed volumes from this node."""
+    """A user has removed volumes or generations from this node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,15 +242,22 @@ class Deregister:
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A task's container was created. `volumes` lists the local volumes that it uses."""
+    """A task's container was created."""
 
     task_id: str
-    volumes: Sequence[api.NodeVolume] = ()
     # The volumes and folders on the node's own disk that the task can write to.
     data: Sequence[str] = ()
-    # Maps a volume's name to its path in the container.
+    # Maps an unnamed volume's name to its path in the container.
     targets: Mapping[str, str] = field(default_factory=dict[str, str])
     found_paths: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PathsDeclared:
+    """No container was created, because the image has VOLUME paths that the task doesn't know."""
+
+    task_id: str
+    paths: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -398,16 +435,9 @@ class StepEnded:
     result: api.StepResult
 
 
-@dataclass(frozen=True, slots=True)
-class StepWaits:
-    """A backup waits for a stage. If that is RESUME, its pause has a new, unique id."""
-
-    step_id: str
-    awaited: api.BackupBarrier
-
-
 TaskEvent = (
     Prepared
+    | PathsDeclared
     | PrepareFailed
     | OutsideWritersFound
     | TaskStarted
@@ -426,6 +456,8 @@ TaskEvent = (
     | TaskQuiet
 )
 
+GenerationEvent = GenerationsListed | GenerationsListFailed | GenerationChanged
+
 RouterResult = RouterRead | RouterChanged | RouterFailed
 
 NetworkEvent = (
@@ -443,7 +475,7 @@ Event = (
     | VolumesListFailed
     | VolumesRemoved
     | StepEnded
-    | StepWaits
+    | GenerationEvent
     | DiscardTasks
     | Received
     | SessionClosed

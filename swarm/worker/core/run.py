@@ -26,16 +26,17 @@ from swarm.model.services.containers import (
     swarm_labels,
 )
 from swarm.model.services.defaults import stop_grace_s
-from swarm.model.services.modes import is_job
 from swarm.model.services.placeholders import Values, expand_container, placeholder_values
 from swarm.model.services.tasks import container_name_of
 from swarm.model.units import parse_bytes
+from swarm.model.volumes import has_scratch_volumes
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.runtime.driver import (
     NODE_LABEL,
     Port,
     RuntimeRefused,
+    RunVolume,
     TaskNetwork,
     TaskRun,
 )
@@ -111,6 +112,7 @@ def task_run(
     node: NodeFacts,
     dependencies: Dependencies | None = None,
     networks: tuple[TaskNetwork, ...] = (),
+    volumes: tuple[RunVolume, ...] = (),
 ) -> TaskRun:
     """Return everything that a runtime driver needs to run the task.
 
@@ -150,9 +152,8 @@ def task_run(
         files=files,
         ports=tuple(dict.fromkeys(port for port, _, _ in published_ports(spec))),
         registry_auth=dependencies.logins.get(task.service_id, ""),
-        slot=None if is_job(spec) else task.slot,
-        anonymous_volumes=tuple(volume for volume in task.volumes if volume.service_id),
-        required_volumes=tuple(volume.name for volume in task.volumes if volume.must_exist),
+        volumes=volumes,
+        has_scratch_volumes=has_scratch_volumes(spec),
         required_paths=dict(task.required_paths),
         networks=networks,
         engine_networks=_engine_networks(task, spec, node),

@@ -107,7 +107,6 @@ class Session:
         self._rng = rng
         self._times = times
         self._outbox = outbox
-        self.marks: api.VolumeMarks | None = None
         self._description = api.NodeDescription()
         self._sent_description = api.NodeDescription()
         self._address = ""
@@ -259,7 +258,6 @@ class Session:
         self._sent_description = self._description
         hello = api.SessionHello(
             description=self._description,
-            volume_marks=self.marks,
             address=self._address,
             incarnation=incarnation,
             store_version=store_version,

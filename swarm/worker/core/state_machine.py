@@ -21,6 +21,7 @@ from swarm.model.time.timers import Wakeups
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions
+from swarm.worker.core.generations import Generations
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network import stored
 from swarm.worker.core.network.state_machine import NetworkCore
@@ -42,14 +43,13 @@ from swarm.worker.core.shutdown import RESTARTED, Shutdown
 from swarm.worker.core.steps import Steps
 from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
-from swarm.worker.core.volumes import Volumes
+from swarm.worker.core.volumes import OutsideVolumes, UsableData
 from swarm.worker.core.writers import WriterQueue
 from swarm.worker.runtime.driver import Found
 
 TASK = "task"
 REVISION = "revision"
 MANAGERS = "managers"  # This database row holds the last known list of managers.
-MARKS = "marks"  # This database row says which of the node's volumes count (docs/design/data.md).
 BOOT = "boot"  # This database row names the boot in which the stored tasks were last seen.
 POSITION = "position"  # This database row holds the version of the last applied task assignments.
 
@@ -80,7 +80,10 @@ class AgentCore:
         self._conditions = Conditions()
         self._session = Session(rng, self._config.session, Outbox())
         self._journal = Journal()
-        self._volumes = Volumes()
+        self._volumes = OutsideVolumes()
+        times = self._config.task
+        self._generations = Generations(node_id, Retries(times.retry_min_s, times.retry_max_s))
+        self._usable = UsableData()
         self._network = NetworkCore(node_id, self._journal, self._config.scale)
         self._dependencies = Dependencies()
         self._subscriptions = Subscriptions()
@@ -105,7 +108,7 @@ class AgentCore:
         self._boot = b""
         # Says why containers may have ended while no agent ran, if the machine was the cause.
         self._interruption = ""
-        self._retries = Retries(self._config.task.retry_min_s, self._config.task.retry_max_s)
+        self._retries = Retries(times.retry_min_s, times.retry_max_s)
         self._wakeups = Wakeups[str, float]()
         self._out: list[effects.Effect] = []
 
@@ -123,6 +126,11 @@ class AgentCore:
     def network(self) -> NetworkCore:
         """The state machine of the node's network. Callers must not modify it."""
         return self._network
+
+    @property
+    def datasets(self) -> Mapping[str, api.Dataset]:
+        """The datasets that are in force, by generation id. Callers must not modify them."""
+        return self._generations.in_force
 
     @property
     def connected(self) -> bool:
@@ -150,6 +158,8 @@ class AgentCore:
             self._wakeups.earliest(),
             self._retries.next_wakeup(),
             self._volumes.next_wakeup(),
+            self._generations.next_wakeup(),
+            self._steps.next_wakeup(),
             self._network.next_wakeup(),
             self._shutdown.next_wakeup() if self._shutdown else None,
         )
@@ -161,20 +171,16 @@ class AgentCore:
         `now` is monotonic time in seconds, and `now_ns` is Unix time in nanoseconds.
         """
         self._out = []
+        self._out += self._generations.handle(event, now)
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
         self._judge_conditions(event, now, now_ns)
-        if self._volumes.changed or self._steps.changed:
-            self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
         self._interrupt_tasks(now, now_ns)
         self._serve_network(now, now_ns)
+        self._serve_data(now, now_ns)
         self._admit_tasks(now, now_ns)
         self._flush_journal()
-        if self._found is not None:
-            self._out += self._steps.start_steps(
-                self._tasks.values(), is_saved=self._journal.is_clean
-            )
         self._finish_stop_all()
         self._serve_session(self._session.run_timers(now), now, now_ns)
         return self._out
@@ -202,8 +208,6 @@ class AgentCore:
                     self._step_task(task_id, task_messages.Discard(), now, now_ns)
             case events.StepEnded(result):
                 self._steps.end_step(result)
-            case events.StepWaits(step_id, awaited):
-                self._steps.record_wait(step_id, awaited)
             case events.StopAll():
                 self._stop_all(now, now_ns)
             case events.ShutDown():
@@ -236,11 +240,11 @@ class AgentCore:
             case events.MachineMeasured() | events.RuntimeChecked():
                 pass  # _judge_conditions processes these events.
             case events.VolumesListed() | events.VolumesListFailed() | events.VolumesRemoved():
-                pass  # Volumes.handle processes these events.
+                pass  # OutsideVolumes.handle processes these events.
             case _:
                 if isinstance(event, events.NetworkEvent):
                     self._network.handle_event(event, now)
-                else:
+                elif not isinstance(event, events.GenerationEvent):
                     self._warn_of(event)
                     self._step_task(event.task_id, event, now, now_ns)
 
@@ -281,8 +285,9 @@ class AgentCore:
         """Send the node's description, with all that the agent adds to it, to the manager."""
         self._description = api.NodeDescription()
         self._description.CopyFrom(description)
-        del self._description.volumes[:]
-        self._description.volumes.extend(self._volumes.known)
+        self._description.outside_volumes[:] = self._volumes.names
+        if self._generations.report is not None:
+            self._description.data.CopyFrom(self._generations.report)
         del self._description.port_faults[:]
         self._description.port_faults.extend(self._port_faults)
         self._description.routes[:] = self._network.routes
@@ -311,8 +316,6 @@ class AgentCore:
                 case "managers":
                     info = api.SessionInfo.FromString(row.value)
                     known = [manager.address for manager in info.managers]
-                case "marks":
-                    self._session.marks = api.VolumeMarks.FromString(row.value)
                 case "boot":
                     self._interruption = RESTARTED if row.value != self._boot else ""
                 case "position":
@@ -340,7 +343,8 @@ class AgentCore:
         self._session.put_status(task.id, task.status)
 
     def _new_machine(self, task: api.Task, spec: api.ServiceSpec | None) -> TaskStateMachine:
-        return TaskStateMachine(task, spec, self._facts, self._config.task, self._dependencies)
+        times = self._config.task
+        return TaskStateMachine(task, spec, self._facts, times, self._dependencies, self._usable)
 
     def _on_listed(self, found: Iterable[Found], now: float, now_ns: int) -> None:
         self._found = {container.task_id: container for container in found}
@@ -411,9 +415,9 @@ class AgentCore:
             incarnation=assignments.incarnation, store_version=assignments.store_version
         )
         self._journal.put(POSITION, "", position.SerializeToString())
-        if assignments.HasField("volume_marks"):
-            self._session.marks = deepcopy(assignments.volume_marks)
-            self._journal.put(MARKS, "", assignments.volume_marks.SerializeToString())
+        if assignments.HasField("data"):
+            self._generations.assign(deepcopy(assignments.data), assignments.incarnation)
+            self._out += self._steps.assign(assignments.data.steps)
         late_ids = set(assignments.late_task_ids)
         for task in assignments.tasks:
             is_late = task.id in late_ids
@@ -425,8 +429,6 @@ class AgentCore:
         for task_id in removed:
             self._withdraw_task(task_id, now, now_ns)
         self._network.apply_assignments(assignments)
-        if assignments.HasField("volume_steps"):
-            self._out += self._steps.assign(assignments.volume_steps)
         if assignments.complete:
             self._has_all_assignments = True
             self._remove_orphans(now, now_ns)
@@ -573,6 +575,24 @@ class AgentCore:
             else:
                 self._out.append(output)
 
+    def _serve_data(self, now: float, now_ns: int) -> None:
+        """Change generations and start steps. Then let the tasks know which data they may use."""
+        generations, steps, machines = self._generations, self._steps, self._tasks.values()
+        report = generations.report
+        if self._found is not None:
+            self._out += generations.reconcile(machines, steps.busy_ids)
+            self._out += steps.start_steps(machines, generations, now)
+        if self._volumes.changed or steps.changed or generations.report != report:
+            self._set_description(self._description, now, now_ns)
+        active, obstacles, locked = generations.active, generations.obstacles, steps.locked_ids
+        if locked:
+            active = {key: row for key, row in active.items() if key not in locked}
+        if UsableData(active, obstacles) != self._usable:
+            self._usable.dataset_by_generation = active
+            self._usable.obstacle_by_generation = obstacles
+            for task_id in [machine.id for machine in machines if machine.task.volumes]:
+                self._step_task(task_id, task_messages.Due(), now, now_ns)
+
     def _interrupt_tasks(self, now: float, now_ns: int) -> None:
         for task_id in self._shutdown.find_due(self._tasks.values(), now) if self._shutdown else ():
             self._step_task(task_id, task_messages.Interrupted(SHUT_DOWN), now, now_ns)
@@ -580,7 +600,7 @@ class AgentCore:
     def _admit_tasks(self, now: float, now_ns: int) -> None:
         if self._shutdown:
             return
-        for task_id in self._writers.pop_free(self._tasks.values(), self._steps.locked_volumes):
+        for task_id in self._writers.pop_free(self._tasks.values()):
             self._limits["start"].enter(task_id)
         for limit in self._limits.values():
             while (task_id := limit.admit_next()) is not None:
@@ -606,6 +626,7 @@ class AgentCore:
             return
         save = self._journal.next_save()
         if save is not None:
+            self._generations.begin_save()
             self._out.append(save)
 
     def _save_failed(self, error: str, now: float) -> None:
@@ -621,7 +642,8 @@ class AgentCore:
         for task_id in list(self._tasks):
             self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
-        self._out += self._steps.assign(api.VolumeSteps())
+        self._generations.assign(None, 0)
+        self._out += self._steps.assign(())
         self._network.withdraw_services()
 
     def _finish_stop_all(self) -> None:

@@ -7,7 +7,8 @@ step as an effect or as a request to the agent (`AgentRequest`). It guarantees f
   have happened.
 - A task is started at most once.
 - The observed state never moves backwards.
-- A container is neither created nor started with host access that the node doesn't allow.
+- A container is neither created nor started with host access that the node doesn't allow, or on a
+  generation that isn't active.
 
 A task is drained before it is stopped (draining.py). Requests in flight get up to half of the grace
 period, and the container gets the rest after the stop signal. A stop therefore takes at most the
@@ -19,12 +20,12 @@ Source of the states and messages: swarmkit agent/exec/controller.go (Do).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
 from swarm import api
-from swarm.model.limits import GRACE_NS_MAX, VOLUME_TARGET_MAX
+from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import predefined_network_of
 from swarm.model.services import defaults
@@ -44,6 +45,7 @@ from swarm.worker.core.run import (
 )
 from swarm.worker.core.secrets_configs import Dependencies
 from swarm.worker.core.status import Failure, failure_of, image_command, next_status
+from swarm.worker.core.volumes import UsableData
 from swarm.worker.runtime.driver import (
     ContainerState,
     Exit,
@@ -120,6 +122,7 @@ class TaskStateMachine:
         node: NodeFacts,
         times: TaskTimes,
         dependencies: Dependencies,
+        data: UsableData | None = None,
     ) -> None:
         self.task = api.Task()
         self.task.CopyFrom(task)
@@ -133,6 +136,7 @@ class TaskStateMachine:
         # The task neither starts nor drains before this time, when its route has reached all nodes.
         self.routed_at: float | None = None
         self._dependencies = dependencies
+        self._data = data or UsableData()
         self.node = node
         self._times = times
         self._out: list[effects.Effect | task_messages.AgentRequest] = []
@@ -218,6 +222,12 @@ class TaskStateMachine:
         """True if the task needs network interfaces, because it is active or being prepared."""
         return not self.is_terminal or self.phase is Phase.PREPARING
 
+    def may_use(self, generation_ids: Collection[str]) -> bool:
+        """Return True if the task has volumes in these generations. An orphan may have any."""
+        if self.spec is None:
+            return bool(generation_ids)
+        return any(volume.generation_id in generation_ids for volume in self.task.volumes)
+
     def row(self) -> bytes:
         return self.task.SerializeToString()
 
@@ -257,6 +267,8 @@ class TaskStateMachine:
                 self._retries.end_pauses(now)
             case events.Prepared():
                 self._on_prepared(event, now_ns)
+            case events.PathsDeclared(paths=paths):
+                self._report_paths(paths)
             case events.PrepareFailed():
                 self._prepare_failed(event, now_ns)
             case events.OutsideWritersFound():
@@ -309,8 +321,20 @@ class TaskStateMachine:
             self.task.stop.CopyFrom(task.stop)
             self._request_sent, changed = False, True
         self.task.start_after_ns = task.start_after_ns
-        if changed:
+        if self._update_volumes(task.volumes) or changed:
             self._out.append(task_messages.SaveTask())
+
+    def _update_volumes(self, assigned: Sequence[api.TaskVolume]) -> bool:
+        """Return True if the volumes have changed. A container keeps those that it mounts."""
+        is_new = self.phase in (Phase.NEW, Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
+        kept = {} if is_new else {volume.name: volume for volume in self.task.volumes}
+        volumes = [*kept.values(), *(volume for volume in assigned if volume.name not in kept)]
+        if volumes == list(self.task.volumes):
+            return False
+        volumes = list(map(copy_with, volumes))
+        del self.task.volumes[:]
+        self.task.volumes.extend(volumes)
+        return True
 
     def _compared(self, found: Found | None, interruption: str, now_ns: int) -> None:
         state = self.status.state
@@ -382,6 +406,9 @@ class TaskStateMachine:
             return
         self._finish_step(Phase.CREATED)
         self._retries.pause_briefly("start", now)
+        self._report_wait(unmet)
+
+    def _report_wait(self, unmet: str) -> None:
         if unmet != self.status.err:
             at_ns = self.status.timestamp_ns + 1
             self._put_status(copy_with(self.status, err=unmet, timestamp_ns=at_ns))
@@ -393,10 +420,14 @@ class TaskStateMachine:
         if error := why_forbidden(self.spec, self.node):
             self._finish_step(Phase.ENDED)
             self._set_state(api.TASK_STATE_REJECTED, self.status.message, now_ns, Failure(error))
+        elif not self._has_data():
+            self._finish_step(Phase.NEW if self.phase is Phase.PREPARE_SAVING else Phase.CREATED)
         elif self.phase is Phase.PREPARE_SAVING:
+            networks = self._networks or ()
+            volumes = tuple(map(self._data.describe_volume, self.task.volumes))
             try:
                 run = task_run(
-                    self.task, self.spec, self.node, self._dependencies, self._networks or ()
+                    self.task, self.spec, self.node, self._dependencies, networks, volumes
                 )
             except RuntimeRefused as refusal:
                 self._prepare_failed(events.PrepareFailed(self.id, str(refusal), True), now_ns)
@@ -417,12 +448,27 @@ class TaskStateMachine:
             if self.status.state < api.TASK_STATE_READY:
                 self.status.data[:] = prepared.data
                 self.status.found_paths[:] = prepared.found_paths
-                for volume in prepared.volumes:
-                    target = prepared.targets.get(volume.name, "")
-                    if volume.service_id and len(target.encode()) <= VOLUME_TARGET_MAX:
-                        self.status.targets[volume.name] = target
+                self.status.targets.update(prepared.targets)
             self._finish_step(Phase.CREATED)
             self._set_state(api.TASK_STATE_READY, "prepared", now_ns)
+
+    def _report_paths(self, paths: Sequence[str]) -> None:
+        if self.phase is not Phase.PREPARING:
+            return
+        self._finish_step(Phase.NEW)
+        if not self.is_terminal:
+            status = copy_with(self.status, timestamp_ns=self.status.timestamp_ns + 1)
+            status.declared_paths[:] = paths
+            self._put_status(status)
+
+    def _has_data(self) -> bool:
+        """Return True if the task may use its volumes now. Otherwise report the reason, if any."""
+        if self._runs_already:
+            return True
+        if obstacle := self._data.find_obstacle(self.task):
+            self._report_wait(obstacle)
+        targets = {volume.target for volume in self.task.volumes}
+        return obstacle is None and targets.issuperset(self.status.declared_paths)
 
     def _prepare_failed(self, failed: events.PrepareFailed, now_ns: int) -> None:
         if self.phase in (Phase.PREPARING, Phase.PREPARE_SAVING):
@@ -568,6 +614,8 @@ class TaskStateMachine:
 
     def _queue_next_step(self, now_ns: int) -> None:
         self._set_state(api.TASK_STATE_ACCEPTED, "accepted", now_ns)
+        if self.phase not in (Phase.NEW, Phase.CREATED) or not self._has_data():
+            return
         if self.phase is Phase.NEW and self.served and self._networks is not None:
             self.phase = Phase.PREPARE_QUEUED
             self._out.append(task_messages.AcquireLimit("prepare"))

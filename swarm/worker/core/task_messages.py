@@ -67,7 +67,7 @@ class TaskSaved:
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """The task's timer has fired."""
+    """The task's timer has fired, or the generations that it may use have changed."""
 
 
 TaskInput = (

@@ -1,11 +1,14 @@
-"""Track the volumes on this node's disk."""
+"""Decide if a task may use its volumes, and track those that are outside the cluster."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.model.volumes import describe_volume, short_volume_name
 from swarm.worker.core import effects, events
+from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
 
 # Users can create and delete volumes by hand, so the agent scans the disk periodically. It scans
 # less often if a scan is slow, as it is with thousands of volumes.
@@ -14,43 +17,79 @@ SCAN_MAX_S = 60.0
 SCAN_SHARE = 0.005  # Volume scans should take about this fraction of the agent's time.
 
 
-class Volumes:
-    """The volumes on this node's disk, refreshed by one scan at a time.
+@dataclass(slots=True)
+class UsableData:
+    """The generations on which tasks may be prepared and started. All tasks share this object."""
+
+    dataset_by_generation: Mapping[str, api.Dataset] = field(default_factory=dict[str, api.Dataset])
+    # Says why a generation isn't usable, unless it will be in a moment.
+    obstacle_by_generation: Mapping[str, str] = field(default_factory=dict[str, str])
+
+    def find_obstacle(self, task: api.Task) -> str | None:
+        """Return None if the task may use its volumes, and else a reason, which may be empty."""
+        for volume in task.volumes:
+            if (key := volume.generation_id) and key not in self.dataset_by_generation:
+                return self.obstacle_by_generation.get(key, "")
+        return None
+
+    def describe_volume(self, volume: api.TaskVolume) -> RunVolume:
+        dataset = self.dataset_by_generation.get(volume.generation_id, api.Dataset())
+        row = next((one for one in dataset.volumes if one.name == volume.name), api.DatasetVolume())
+        return RunVolume(
+            volume.name,
+            volume.target,
+            volume.generation_id,
+            row.device,
+            row.created,
+            dataset.owner.name,
+        )
+
+
+def check_missing(volume: RunVolume, outside: Collection[str], node_id: str) -> None:
+    """Raise RuntimeRefused if a volume that has no folder must not be created empty."""
+    name = short_volume_name(volume.name)
+    if volume.must_exist:
+        raise RuntimeRefused(
+            f"The {describe_volume(name)} had data on this node, but is missing. Restore it with "
+            f"`swarmctl backup restore {volume.owner}`, or start empty with "
+            f"`swarmctl volume abandon {name}`.",
+            "mounts",
+        )
+    if volume.name in outside:
+        raise RuntimeRefused(
+            f"This node has a volume {name} with files that isn't part of the cluster. Copy it in "
+            f"with `swarmctl volume create --from {node_id}:{name} {name}`, or use another name.",
+            "mounts",
+        )
+
+
+class OutsideVolumes:
+    """The names of the runtime's own volumes that have files, refreshed by one scan at a time.
 
     `changed` becomes True when the list changes, and the caller resets it.
     """
 
     def __init__(self) -> None:
         self.changed = False
-        self._known: dict[str, api.NodeVolume] = {}
-        # Volumes created during the current scan, which the scan may have missed.
-        self._made_meanwhile: dict[str, api.NodeVolume] = {}
+        self.names: Sequence[str] = []
         self._scan_began: float | None = None
         self._scan_at: float | None = None
-
-    @property
-    def known(self) -> list[api.NodeVolume]:
-        """The node's volumes, sorted by name."""
-        return [self._known[name] for name in sorted(self._known)]
 
     def next_wakeup(self) -> float | None:
         return self._scan_at if self._scan_began is None else None
 
     def handle(self, event: events.Event, now: float) -> list[effects.Effect]:
-        """Update the volume list from an agent event, and start a scan if one is due."""
+        """Update the names from an agent event, and start a scan if one is due."""
         out: list[effects.Effect] = []
         match event:
             case events.Loaded(description=description):
-                self._known = {volume.name: volume for volume in description.volumes}
+                self.names = sorted(description.outside_volumes)
                 self._scan_at = now + SCAN_S
-            case events.Prepared(volumes=volumes):
-                made = {volume.name: volume for volume in volumes}
-                self._made_meanwhile |= made
-                self._set_known(self._known | made)
             case events.VolumesRemoved():
                 self._scan_at = now
-            case events.VolumesListed(volumes=volumes):
-                self._on_listed(volumes)
+            case events.VolumesListed(names):
+                self.changed |= sorted(names) != self.names
+                self.names = sorted(names)
                 self._end_scan(now, (now - (self._scan_began or now)) / SCAN_SHARE)
             case events.VolumesListFailed(error=error):
                 out.append(effects.Warn(f"The runtime can't list its volumes: {error}"))
@@ -58,20 +97,9 @@ class Volumes:
             case _:
                 pass
         if self._scan_began is None and self._scan_at is not None and now >= self._scan_at:
-            out.append(self._start_scan(now))
+            self._scan_began, self._scan_at = now, None
+            out.append(effects.ListVolumes())
         return out
-
-    def _set_known(self, volumes: dict[str, api.NodeVolume]) -> None:
-        self.changed = self.changed or volumes != self._known
-        self._known = volumes
-
-    def _on_listed(self, found: Iterable[api.NodeVolume]) -> None:
-        self._set_known({volume.name: volume for volume in found} | self._made_meanwhile)
-
-    def _start_scan(self, now: float) -> effects.ListVolumes:
-        self._scan_began, self._scan_at = now, None
-        self._made_meanwhile = {}
-        return effects.ListVolumes()
 
     def _end_scan(self, now: float, pause_s: float) -> None:
         if self._scan_at is None:

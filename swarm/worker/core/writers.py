@@ -24,24 +24,21 @@ class WriterQueue:
     def leave(self, task_id: str) -> None:
         self._waiting.pop(task_id, None)
 
-    def pop_free(self, machines: Iterable[TaskStateMachine], held: set[str]) -> list[str]:
-        """Remove the tasks that may start now, and return their ids.
-
-        `held` are the volumes that a transfer is replacing.
-        """
+    def pop_free(self, machines: Iterable[TaskStateMachine]) -> list[str]:
+        """Remove the tasks that may start now, and return their ids."""
         waiting = self._waiting
         has_data = any(data_of(machine.task) for machine in waiting.values())
         stopping = [m for m in machines if m.is_stopping] if has_data else []
         busy = {name for machine in stopping for name in machine.status.data}
-        free = [key for key, machine in waiting.items() if _may_start(machine, busy, held)]
+        free = [key for key, machine in waiting.items() if _may_start(machine, busy)]
         for task_id in free:
             del waiting[task_id]
         return free
 
 
-def _may_start(machine: TaskStateMachine, busy: set[str], held: set[str]) -> bool:
+def _may_start(machine: TaskStateMachine, busy: set[str]) -> bool:
     names = data_of(machine.task)
     if machine.has_output or not names:  # A container that already runs is only adopted.
         return True
     shares = machine.spec is not None and MULTI_WRITER.value_in(machine.spec)
-    return held.isdisjoint(names) and (shares or busy.isdisjoint(names))
+    return shares or busy.isdisjoint(names)

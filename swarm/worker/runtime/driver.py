@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, 
 
 from swarm import api
 from swarm.model.units import SHORT_ID_LENGTH
+from swarm.model.volumes import is_folder
 from swarm.worker.runtime.pauses import Pauses
 from swarm.worker.runtime.volumes import Volumes
 
@@ -57,6 +58,14 @@ class PathNotFound(RuntimeRefused):
 
     def __init__(self, path: str) -> None:
         super().__init__(f"Could not find the file {path} in the container")
+
+
+class PathsDeclared(Exception):  # noqa: N818 - it is no error
+    """The image has VOLUME paths for which the managers must first give the task volumes."""
+
+    def __init__(self, paths: Sequence[str]) -> None:
+        super().__init__(", ".join(paths))
+        self.paths = paths
 
 
 class Port(NamedTuple):
@@ -128,6 +137,24 @@ class TaskLinks(Protocol):
         ...
 
 
+class RunVolume(NamedTuple):
+    """A TaskVolume, with what its dataset says about it."""
+
+    name: str
+    # The path of an unnamed volume.
+    target: str = ""
+    # This is empty for a scratch volume.
+    generation_id: str = ""
+    device: str = ""
+    must_exist: bool = False
+    owner: str = ""
+
+    @property
+    def is_in_generation(self) -> bool:
+        """True if the volume's files are in the generation's folder."""
+        return bool(self.generation_id) and not self.device and not is_folder(self.name)
+
+
 @dataclass(frozen=True, slots=True)
 class TaskRun:
     """Everything a driver needs to run one task. Its protobuf fields must not be modified."""
@@ -148,13 +175,9 @@ class TaskRun:
     ports: tuple[Port, ...] = ()
     # The registry login in Docker's X-Registry-Auth format.
     registry_auth: str = field(default="", repr=False)
-    # The replica number that the task's anonymous volumes belong to (0 in a global service). If it
-    # is None, the volumes are removed with the task.
-    slot: int | None = None
-    # The anonymous volumes that the replica has already.
-    anonymous_volumes: tuple[api.TaskVolume, ...] = ()
-    # These volumes have data, so the task is refused if one is missing.
-    required_volumes: tuple[str, ...] = ()
+    volumes: tuple[RunVolume, ...] = ()
+    # If True, the unnamed volumes that aren't in `volumes` are empty, and end with the container.
+    has_scratch_volumes: bool = True
     # Maps each path that must not be created to the name of a node that has it.
     required_paths: Mapping[str, str] = field(default_factory=dict[str, str])
     # The networks that the task joins through the node's router. If this is empty and the task
@@ -567,7 +590,8 @@ class Runtime(Protocol):
     async def prepare(self, run: TaskRun) -> dict[str, str]:
         """Create the task's container unless it exists, and return its volumes' paths by name.
 
-        Raise RuntimeRefused if a setting isn't supported or the image doesn't exist.
+        Raise RuntimeRefused if a setting isn't supported or the image doesn't exist, and
+        PathsDeclared if the task lacks volumes. Neither leaves a new volume behind.
         """
         ...
 

@@ -1,26 +1,19 @@
-"""The mounts of a task's container, including the volumes that its image declares.
-
-An anonymous volume belongs to a replica, so that replica's successive tasks on this node reuse it.
-A database therefore keeps its data when its task is replaced, as it does with `docker compose`.
-"""
+"""The mounts of a task's container, including the volumes that its image declares."""
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from copy import deepcopy
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from swarm import api
-from swarm.model.limits import IMAGE_VOLUMES_MAX
+from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
+from swarm.model.messages import copy_with
 from swarm.model.services.settings import SHARED_VOLUMES
-from swarm.model.stacks.stacks import SERVICE_LABEL, anonymous_volume_labels
 from swarm.model.volumes import (
-    anonymous_name,
-    belongs_at,
     binds_folder,
     clean_path,
     creatable_sources,
@@ -30,16 +23,14 @@ from swarm.model.volumes import (
     is_named_volume,
     writable_sources,
 )
-from swarm.worker.runtime.driver import NODE_LABEL, RuntimeRefused, TaskRun
+from swarm.worker.runtime.driver import PathsDeclared, RuntimeRefused, TaskRun
 
 
-def container_mounts(
-    run: TaskRun, image: Mapping[str, Any], node: str = ""
-) -> tuple[api.Mount, ...]:
+def container_mounts(run: TaskRun, image: Mapping[str, Any]) -> tuple[api.Mount, ...]:
     """Return the task's mounts, plus volumes for its image's other VOLUME paths.
 
-    `image` is the "config" object of the image's configuration. `node` keeps a global service's
-    volume names unique when several nodes share a volume store.
+    `image` is the "config" object of the image's configuration. Only scratch volumes stay without
+    a name. Raise PathsDeclared if the managers must first give the task further volumes.
     """
     taken = {clean_path(place.target) for place in (*run.container.mounts, *run.files)}
     declared = dict.fromkeys(map(clean_path, image.get("Volumes") or ()))
@@ -48,12 +39,18 @@ def container_mounts(
     for target in declared:
         if target != "/dev/shm" and is_in_dev(target):  # noqa: S108
             raise RuntimeRefused(f"An image can't have a VOLUME at {target[:100]}.", "image")
+        if len(target.encode()) > VOLUME_TARGET_MAX:
+            raise RuntimeRefused(f"The image's VOLUME {target[:100]}... is too long.", "image")
     own = [
         api.Mount(type=api.MOUNT_TYPE_VOLUME, target=target)
         for target in _keep_data_visible(run, declared)
         if target not in taken
     ]
-    return tuple(_name_anonymous(mount, run, node) for mount in (*run.container.mounts, *own))
+    known = {volume.target for volume in run.volumes}
+    unknown = [mount.target for mount in own if mount.target not in known]
+    if unknown and not run.has_scratch_volumes:
+        raise PathsDeclared(unknown)
+    return tuple(_name_volume(mount, run) for mount in (*run.container.mounts, *own))
 
 
 def _keep_data_visible(run: TaskRun, declared: Iterable[str]) -> list[str]:
@@ -61,7 +58,7 @@ def _keep_data_visible(run: TaskRun, declared: Iterable[str]) -> list[str]:
 
     PostgreSQL 18, for example, has moved its VOLUME from /var/lib/postgresql/data one level up.
     """
-    known = [volume.target for volume in run.anonymous_volumes if volume.target]
+    known = [volume.target for volume in run.volumes if volume.target]
     paths: list[str] = []
     for target in declared:
         above = [] if target in known else [path for path in known if is_inside(target, path)]
@@ -75,17 +72,13 @@ def is_in_dev(target: str) -> bool:
     return is_inside(clean_path(target), "/dev")
 
 
-def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
-    """Give an anonymous mount the replica's volume at its path, or a stable name for a new one."""
-    if run.slot is None or not is_anonymous_mount(mount):
-        return mount
-    service_id = run.container.labels.get(SERVICE_LABEL, "")
-    replica = str(run.slot or node)
-    known = (one.name for one in run.anonymous_volumes if belongs_at(one, replica, mount.target))
-    named = deepcopy(mount)
-    named.source = next(known, anonymous_name(service_id, replica, mount.target))
-    named.volume_labels.update(anonymous_volume_labels(service_id, run.slot))
-    return named
+def _name_volume(mount: api.Mount, run: TaskRun) -> api.Mount:
+    """Give an unnamed mount the volume at its path, and take the name from a scratch volume."""
+    for volume in run.volumes:
+        is_at_path = is_anonymous_mount(mount) and volume.target == clean_path(mount.target)
+        if is_at_path or (is_named_volume(mount) and mount.source == volume.name):
+            return copy_with(mount, source=volume.name if volume.generation_id else "")
+    return mount
 
 
 def check_inherits_nothing(run: TaskRun, mount: api.Mount, options: Mapping[str, str]) -> None:
@@ -141,11 +134,18 @@ def file_system_type(path: Path) -> str:
     return mount.file_system if mount else ""
 
 
-def writable_volumes(run: TaskRun, volumes: Iterable[api.NodeVolume]) -> list[str]:
-    """Return those of the task's local `volumes` that it can write to."""
+def describe_data(
+    run: TaskRun, target_by_name: Mapping[str, str], local: Collection[str]
+) -> tuple[list[str], dict[str, str]]:
+    """Return the volumes on the node's disk that a task can write to, and the unnamed ones' paths.
+
+    `target_by_name` has the container's volumes. `local` are the runtime's own ones on the disk.
+    """
     mounts = run.container.mounts
     read_only = set(volume_names(mounts)) - set(writable_sources(mounts, api.MOUNT_TYPE_VOLUME))
-    return [volume.name for volume in volumes if volume.name not in read_only]
+    own = [one for one in run.volumes if one.generation_id and one.name in target_by_name]
+    names = {*local, *(volume.name for volume in own)} - read_only
+    return sorted(names), {volume.name: volume.target for volume in own if volume.target}
 
 
 def local_folders(paths: Iterable[str]) -> list[str]:
@@ -155,18 +155,6 @@ def local_folders(paths: Iterable[str]) -> list[str]:
         for path in paths
         if is_disk_file_system(file_system_type(Path(path).resolve())) and Path(path).is_dir()
     ]
-
-
-def check_required(run: TaskRun, found: Iterable[api.NodeVolume]) -> None:
-    """Raise RuntimeRefused if a volume that should have data isn't among those `found`."""
-    node_id = run.container.labels.get(NODE_LABEL, "NODE")
-    for name in sorted(set(run.required_volumes) - {volume.name for volume in found}):
-        raise RuntimeRefused(
-            f"Volume {name} had data on this node, but is missing. Restore it, or start with an "
-            f"empty one with `swarmctl volume choose --node {node_id} {name}`. If you have changed "
-            "the node's runtime, the previous one still has the data.",
-            "mounts",
-        )
 
 
 def check_bind_sources(run: TaskRun) -> list[str]:
