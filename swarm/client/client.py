@@ -58,6 +58,7 @@ class Client(Connection):
         self.images = Images(self)
         self.registry = Registry(self)
         self.volumes = Volumes(self)
+        self.backups = Backups(self)
         self.backup_targets = BackupTargets(self)
         self.transfers = Transfers(self)
         self.channels = Channels(self, "Channel")
@@ -402,6 +403,10 @@ class Stacks(_Calls):
         request = api.EndCanariesRequest(stack=name)
         return Cluster(self._connection).end_canaries(request)
 
+    def copy(self, request: api.CopyStackRequest) -> Sequence[str]:
+        """Deploy a release under another name, without waiting. Return the warnings."""
+        return self._connection.call(lambda s: s.control.CopyStack, request).warnings
+
     def remove(self, name: str) -> api.RemoveStackResponse:
         request = api.RemoveStackRequest(name=name)
         return self._connection.call(lambda s: s.control.RemoveStack, request)
@@ -503,14 +508,36 @@ class Volumes(_Calls):
     def remove(self, request: api.RemoveVolumesRequest) -> Sequence[api.VolumeRemoval]:
         return self._connection.call(lambda s: s.control.RemoveVolumes, request).removals
 
-    def choose(self, request: api.ChooseVolumesRequest) -> Sequence[api.VolumeChoice]:
-        """Say which nodes' volumes the tasks use, and return the volumes that this changes."""
-        return self._connection.call(lambda s: s.control.ChooseVolumes, request).volumes
+    def leave(self, service: str, names: Iterable[str]) -> None:
+        """Allow the service's next change to hide these volumes from it."""
+        request = api.LeaveVolumesRequest(service=service, names=names)
+        self._connection.call(lambda s: s.control.LeaveVolumes, request)
 
-    def list_backups(self, request: api.ListBackupsRequest) -> api.ListBackupsResponse:
+    def list_generations(self, name: str = "") -> Sequence[api.GenerationView]:
+        """Return the generations of a stack's data, or of all data."""
+        request = api.ListGenerationsRequest(name=name)
+        return self._connection.call(lambda s: s.control.ListGenerations, request).generations
+
+
+class Backups(_Calls):
+    """The content of the repositories. `client.transfers` makes and restores backups."""
+
+    def list(self, name: str, target: str = "") -> api.ListBackupsResponse:
+        request = api.ListBackupsRequest(name=name, target=target)
         return self._connection.call(
             lambda s: s.control.ListBackups, request, work_s=REPOSITORY_WORK_S_MAX
         )
+
+    def read(self, request: api.ReadBackupRequest) -> Iterator[bytes]:
+        """Yield a file or folder of a backup, as the chunks of a tar archive."""
+        pieces = self._connection.follow(lambda s: s.control.ReadBackup, request, resume=False)
+        return (piece.data for piece in pieces)
+
+    def prune(self, request: api.PruneBackupsRequest) -> Sequence[api.VolumeBackup]:
+        """Delete the backups of ended series, and return them."""
+        return self._connection.call(
+            lambda s: s.control.PruneBackups, request, work_s=REPOSITORY_WORK_S_MAX
+        ).backups
 
 
 class BackupTargets(_Calls):
@@ -536,12 +563,6 @@ class BackupTargets(_Calls):
         request = api.RemoveBackupTargetRequest(reference=reference)
         return self._connection.call(lambda s: s.control.RemoveBackupTarget, request).warnings
 
-    def prune(self, request: api.PruneBackupsRequest) -> Sequence[api.VolumeBackup]:
-        """Delete the backups of ended series, and return them."""
-        return self._connection.call(
-            lambda s: s.control.PruneBackups, request, work_s=REPOSITORY_WORK_S_MAX
-        ).backups
-
     def list_coverage(self) -> Sequence[api.Coverage]:
         """Return whether each volume, each folder and the cluster's state has a recent backup."""
         request = api.ListCoverageRequest()
@@ -551,15 +572,8 @@ class BackupTargets(_Calls):
 class Transfers(_Calls):
     """Backups, restores and moves of volumes. `operations.transfers` waits for them."""
 
-    def create(self, request: api.CreateTransferRequest) -> api.TransferView:
-        """Start a transfer, without waiting for it."""
-        return self._request(request).transfer
-
-    def create_set(self, request: api.CreateTransferRequest) -> Sequence[api.TransferView]:
-        """Start the backup or restore of a stack, and return one transfer for each part."""
-        return self._request(request).parts
-
-    def _request(self, request: api.CreateTransferRequest) -> api.CreateTransferResponse:
+    def create(self, request: api.CreateTransferRequest) -> api.CreateTransferResponse:
+        """Start a transfer for each dataset that the request names, without waiting."""
         work_s = REPOSITORY_WORK_S_MAX if request.kind == api.TRANSFER_KIND_RESTORE else 0.0
         return self._connection.call(lambda s: s.control.CreateTransfer, request, work_s=work_s)
 
@@ -569,6 +583,12 @@ class Transfers(_Calls):
         """Return the running and recent transfers, oldest first, or only those with these IDs."""
         request = api.ListTransfersRequest(ids=ids, with_progress=with_progress)
         return self._connection.call(lambda s: s.control.ListTransfers, request).transfers
+
+    def send_archive(self, transfer_id: str, archive: Iterable[bytes]) -> None:
+        """Send the chunks of a tar archive to an import that waits for them."""
+        first = api.SendArchiveRequest(transfer_id=transfer_id)
+        requests = chain([first], (api.SendArchiveRequest(data=data) for data in archive))
+        self._connection.call_once(lambda s: s.control.SendArchive(requests), current=True)
 
     def cancel(self, transfer_id: str) -> None:
         request = api.CancelTransferRequest(id=transfer_id)

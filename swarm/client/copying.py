@@ -1,4 +1,4 @@
-"""Copy files between this machine and a task's container, by the rules of `docker cp`.
+"""Copy files between this machine and a task's container or a backup, by the rules of `docker cp`.
 
 If the target is a folder, the source is copied into it. Otherwise the copy gets the target's name.
 A source that ends with "/." stands for the content of that folder.
@@ -66,11 +66,31 @@ def copy_from_task(
     """
     linked = client.tasks.stat_path(task_id, source).link_target if follow_link else ""
     found, chunks = client.tasks.read_files(task_id, linked or source)
+    _unpack(chunks, source, target, found, keep_owner=keep_owner)
+
+
+def copy_from_backup(
+    client: Client, request: api.ReadBackupRequest, target: str, *, keep_owner: bool = False
+) -> None:
+    """Copy a file or folder out of a backup, by the rules of `copy_from_task`."""
+    _unpack(client.backups.read(request), request.path, target, None, keep_owner=keep_owner)
+
+
+def _unpack(
+    chunks: Iterator[bytes],
+    source: str,
+    target: str,
+    found: api.PathStat | None,
+    *,
+    keep_owner: bool,
+) -> None:
+    """Unpack an archive that may be hostile. Without `found`, its first entry is the source."""
     try:
-        target_mode = Path(target).stat().st_mode if Path(target).exists() else None
-        folder, name = _choose_place(source, found.mode, target, target_mode)
-        top = Path(folder).resolve(strict=True) / name
         with tarfile.open(fileobj=io.BufferedReader(_Chunks(chunks)), mode="r|") as archive:
+            found = found or _describe_first(archive)
+            target_mode = Path(target).stat().st_mode if Path(target).exists() else None
+            folder, name = _choose_place(source, found.mode, target, target_mode)
+            top = Path(folder).resolve(strict=True) / name
             # Disable tarfile's own safety filter, because `_relocate` applies stricter checks.
             archive.extraction_filter = lambda member, _: member
             members = (_relocate(m, found.name, top, keep_owner=keep_owner) for m in archive)
@@ -82,6 +102,13 @@ def copy_from_task(
     except (OSError, tarfile.TarError) as error:
         why = getattr(error, "strerror", None) or error
         raise SwarmError(f"cannot copy to {target}: {why}") from None
+
+
+def _describe_first(archive: tarfile.TarFile) -> api.PathStat:
+    if (first := next(iter(archive), None)) is None:
+        raise tarfile.ReadError("the archive is empty")
+    name = posixpath.normpath(first.name).lstrip("/")
+    return api.PathStat(name=name, mode=stat.S_IFDIR if first.isdir() else stat.S_IFREG)
 
 
 def _find_path(client: Client, task_id: str, path: str) -> api.PathStat | None:
@@ -133,7 +160,7 @@ def _relocate(
         # archive entry could redirect that symlink.
         folders = (top / parent for parent in Path(relative).parents)
         if relative.split("/")[0] == ".." or any(folder.is_symlink() for folder in folders):
-            raise SwarmError(f"The container sent the file {name}, which is outside of {top}.")
+            raise SwarmError(f"The archive has the file {name}, which is outside of {top}.")
         return top / relative
 
     path = place(member.name)

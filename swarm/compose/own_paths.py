@@ -33,7 +33,7 @@ def refuse_own_paths(stack: Stack, disk: Disk, cluster: ClusterData) -> Iterator
 
     A path is accepted if the cluster knows it already, or if the file has chosen its nodes.
     """
-    known = {record.name for record in cluster.folders}
+    known = set(cluster.hostname_by_folder)
     known.update(mount.source for spec in cluster.services for mount in spec.task.container.mounts)
     paths = [
         path

@@ -111,7 +111,7 @@ class PathVolumes:
         return f"{self._stack}_{words or 'project' + '-parent' * path.count('..')}"
 
     def _name_uniquely(self, path: str) -> str:
-        # The hash leaves out the stack, because `stack restore --as` changes only the prefix.
+        # The hash leaves out the stack, because `backup restore --as` changes only the prefix.
         return f"{self.name_after(path)}-{hash_path('', path)}"
 
     def _name_file(self, path: str) -> str:

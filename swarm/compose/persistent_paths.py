@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import posixpath
 import stat
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -24,11 +24,11 @@ _NEW_VOLUME = (stat.S_IFDIR | 0o755, 0, 0)
 
 
 class ClusterData(NamedTuple):
-    """The stack's deployed services, all volumes, and the records of the nodes' folders."""
+    """The stack's deployed services, all volumes, and the hostname of each folder with data."""
 
     services: Sequence[api.ServiceSpec] = ()
     volumes: Sequence[api.Volume] = ()
-    folders: Sequence[api.VolumeRecord] = ()
+    hostname_by_folder: Mapping[str, str] = {}
 
 
 class NodePath(NamedTuple):
@@ -109,14 +109,13 @@ class PersistentPaths:
 
     def describe_on_node(self, path: str, on_node: NodePath) -> str:
         """Return the rest of a sentence that says how a path can stop being a node's."""
-        records = (one for one in self._cluster.folders if one.name == on_node.source)
-        if (record := next(records, None)) is None:
+        if not (hostname := self._cluster.hostname_by_folder.get(on_node.source)):
             return f"stays the node's path {on_node.source}. To send it instead, add :ro."
         name = self._volumes.name_after(self._stack.short_path(path))
         return (
-            f"stays a folder of {record.hostname}. To store it in a volume, run `swarmctl volume "
-            f"create --from {record.hostname}:{record.name} {name}`, and deploy again. If it "
-            f"has no data, run `swarmctl volume abandon {record.name}` instead."
+            f"stays a folder of {hostname}. To store it in a volume, run `swarmctl volume "
+            f"create --from {hostname}:{on_node.source} {name}`, and deploy again. If it "
+            f"has no data, run `swarmctl volume abandon {on_node.source}` instead."
         )
 
     def _find_volume(self, path: str) -> PathVolume | None:
@@ -194,8 +193,7 @@ class PersistentPaths:
         for name, target in self._list_writers(path):
             if source := deployed.get((name, clean_path(target))):
                 return NodePath(path if self._keeps_binds else source)
-        is_recorded = any(record.name == path for record in self._cluster.folders)
-        if is_recorded and path in self._stack.relative_paths:
+        if path in self._cluster.hostname_by_folder and path in self._stack.relative_paths:
             return NodePath(path)
         return None
 

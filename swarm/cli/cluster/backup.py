@@ -13,6 +13,7 @@ from typing import IO
 import click
 
 from swarm import api
+from swarm.cli.backup.lost import restore_lost
 from swarm.cli.cluster.flags import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import CliError, print_warnings
@@ -22,9 +23,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import time_ago
 from swarm.cli.service.create import read_env_files
 from swarm.cli.service.values import to_map
-from swarm.cli.volume import transfers
-from swarm.cli.volume.lost import restore_lost
-from swarm.client import Client, SwarmError
+from swarm.client import Client
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
 from swarm.model.services.schedules import is_scheduled
@@ -46,20 +45,15 @@ cluster = DockerGroup(
 
 @cluster.command(
     "backup",
-    help="Back up everything now, or save the cluster's state to a file",
-    epilog="Without a FILE, the volumes, the cluster's state and its images go to their backup "
-    "targets. A FILE is encrypted, and has the state and the images.",
+    help="Save the cluster's state and images to an encrypted file",
+    epilog="The file has no volumes. To back up everything to your backup targets, run `swarmctl "
+    "backup create`.",
 )
 @no_images_flag
 @_password_file_option
-@click.argument("file", metavar="[FILE|-]", required=False)
+@click.argument("file", metavar="FILE|-")
 @click.pass_obj
-def backup(session: Session, file: str | None, no_images: bool, password_file: str | None) -> None:
-    if file is None:
-        if no_images or password_file:
-            raise CliError("--no-images and --password-file apply only to a FILE. Name one.")
-        _back_up_everything(session.client)
-        return
+def backup(session: Session, file: str, no_images: bool, password_file: str | None) -> None:
     password = read_password(password_file, "password", confirm=True)
     if file == "-":
         _to_stdout(_warn(session.client.cluster.backup(password, without_images=no_images)))
@@ -72,33 +66,6 @@ def save_backup(client: Client, path: Path, password: str, *, without_images: bo
     with _open_atomic(path) as target:
         size = _write_backup(answers, target)
     click.echo(f"Backed up the swarm to {path} ({size} bytes).")
-
-
-def _back_up_everything(client: Client) -> None:
-    """Back up each stack, each other volume and then the state. A failure doesn't stop the rest."""
-    planned = [one for one in client.backup_targets.list_coverage() if one.planned_target]
-    errors: list[str] = []
-    attempted: set[tuple[str, str]] = set()
-
-    def back_up(subject: str, request: api.CreateTransferRequest) -> None:
-        try:
-            parts = client.transfers.create_set(request)
-            for view in parts:
-                attempted.update((name, view.transfer.node_id) for name in view.transfer.volumes)
-            transfers.print_backup(transfers.follow_parts(client, parts, quiet=False))
-        except SwarmError as error:
-            errors.append(f"{subject}: {error.reason}")
-
-    kind = api.TRANSFER_KIND_BACKUP
-    for stack in sorted({one.stack for one in planned} - {""}):
-        back_up(f"stack {stack}", api.CreateTransferRequest(kind=kind, stack=stack))
-    for one in planned:
-        if one.name and (one.name, one.node_id) not in attempted:
-            request = api.CreateTransferRequest(kind=kind, volume=one.name, node=one.node_id)
-            back_up(f"{one.alias} of {one.hostname}", request)
-    back_up("the cluster's state", api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP))
-    if errors:
-        raise CliError("\n".join(["Some backups weren't made.", *errors]))
 
 
 def _warn(answers: Iterator[api.BackupResponse]) -> Iterator[api.BackupResponse]:
@@ -190,7 +157,7 @@ def restore(
     if not location and (env_file or backup_id):
         raise CliError(
             f"{source} is no target, so --env-file and BACKUP don't apply. To change a target's "
-            "keys after the restore, run `swarmctl backup-target update`."
+            "keys after the restore, run `swarmctl backup target update`."
         )
     with contextlib.nullcontext(io.BytesIO()) if location else _open_input(source) as file:
         settings = api.RestoreSettings(
@@ -215,7 +182,7 @@ def restore(
         )
         _list_tokens(session.client)
     if volumes or rehearse:
-        restore_lost(session.client, force=True, plan=False, quiet=False)
+        restore_lost(session.client)
 
 
 def _location_of(source: str) -> str:

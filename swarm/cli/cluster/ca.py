@@ -42,7 +42,7 @@ def ca(session: Session, rotate: bool, force: bool, detach: bool, quiet: bool) -
         if not quiet:
             click.echo(
                 "The root and the join tokens are replaced. Make a new backup with `swarmctl "
-                "cluster backup`, because nodes no longer trust the root in older ones.",
+                "backup create`, because nodes no longer trust the root in older ones.",
                 err=True,
             )
     elif force or detach or quiet:

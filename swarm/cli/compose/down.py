@@ -20,7 +20,6 @@ from swarm.client.operations.volumes import (
     is_anonymous_volume_of,
     list_volumes,
     remove_once_free,
-    shown_name,
 )
 from swarm.compose.stack import Stack
 from swarm.model.services.modes import is_per_node
@@ -152,10 +151,10 @@ def _select_volumes(
     for found in (one for one in volumes if one.name not in external and one.name not in needed):
         is_attached = any(is_anonymous_volume_of(found, one.service, one.spec) for one in removed)
         is_declared = found.name in mounted or found.service_name in owners
-        is_ours = options.name in (found.stack, stack_of(found.labels))
-        if is_declared and found.status and not found.labels:
-            # The labels of a volume on an unreachable node are unknown.
-            is_ours |= found.name.startswith(f"{options.name}_")
+        # The stack's dataset also has its external volumes, and copies that have no labels.
+        is_in_dataset = found.owner.is_stack and found.owner.name == options.name
+        is_own_copy = is_in_dataset and (is_declared or bool(found.service_name))
+        is_ours = is_own_copy or stack_of(found.labels) == options.name
         if path := found.labels.get(PATH_LABEL) or path_by_volume.get(found.name):
             # The volume stands for a folder of the project, which Docker would keep too.
             if is_ours and not services:
@@ -164,7 +163,7 @@ def _select_volumes(
             yield found
         elif is_ours and not services:
             click.echo(
-                f"Keeping volume {shown_name(found)} on {found.hostname}, which no active service "
+                f"Keeping volume {found.name} on {found.hostname}, which no active service "
                 "of the file mounts",
                 err=True,
             )
@@ -174,7 +173,7 @@ def _remove_volumes(client: Client, volumes: Iterable[api.Volume]) -> None:
     """Remove the volumes, and raise CliError if one is still in use."""
     copies: dict[str, list[api.Volume]] = {}
     for found in volumes:
-        copies.setdefault(shown_name(found), []).append(found)
+        copies.setdefault(found.name, []).append(found)
 
     def remove(name: str) -> None:
         click.echo(f"Removing volume {name}")

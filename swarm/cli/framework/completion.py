@@ -24,7 +24,6 @@ SHELLS = ("bash", "fish", "zsh")
 
 # Maps a placeholder in a command's help to a function that lists its possible values.
 _NAMES: dict[str, Callable[[Session], Iterable[str]]] = {
-    # The first match counts, and TARGET/SERVICE begins with a target.
     "TARGET": lambda s: [
         found.name for found in s.client.backup_targets.list(deadline_s=_TIMEOUT_S)
     ],

@@ -182,10 +182,8 @@ swarmctl volume create --from db_data db_copy
 swarmctl volume ls
 # Show in which folder a volume keeps its data
 swarmctl volume inspect db_data
-# Let a service start without its data if the node with the volume is lost
+# Let a volume start empty, without asking. Its data is kept as an older generation
 swarmctl volume abandon --force db_data
-# Use the data on node n1 if several nodes have a volume of this name
-swarmctl volume choose --node n1 db_data
 # Delete a volume and its data, without asking
 swarmctl volume rm --force db_data
 # Delete anonymous volumes that nothing uses, without asking
@@ -194,33 +192,37 @@ swarmctl volume prune --force
 swarmctl service create --name db --constraint node.hostname!=n3 --mount src=orders,dst=/data swarm/demo
 echo "correct horse battery staple" >backup-password
 # Back up everything to n3 every night. Keep the password outside the cluster
-swarmctl backup-target add --password-file backup-password spare node:n3
+swarmctl backup target add --password-file backup-password spare node:n3
 # Back up at 3:00 UTC instead
-swarmctl backup-target update --schedule "0 3 * * *" spare
+swarmctl backup target update --schedule "0 3 * * *" spare
 # List the places that volumes can be backed up to
-swarmctl backup-target ls
-# Back up a volume while its service runs
-swarmctl volume backup orders
-# List the backups of a volume
-swarmctl volume backups orders
+swarmctl backup target ls
+# Back up the volumes of a stack or service while it runs
+swarmctl backup create db
+# List the backups of a stack or service
+swarmctl backup ls db
+# Copy the volume orders out of the latest backup, into a new folder
+swarmctl backup cp db:orders old-orders
 # Return to the latest backup, without asking. The present data is kept
-swarmctl volume restore --force orders
-# Move a volume and its service to another node
-swarmctl volume move orders
-swarmctl volume backup orders
+swarmctl backup restore --force db
+# List the present data, and the data that restores have replaced
+swarmctl volume generation ls db
+# Undo a restore, without asking
+swarmctl volume generation use --force "$(swarmctl volume generation ls -q db | head -1)"
+# Delete the oldest generation, without asking
+swarmctl volume generation rm --force "$(swarmctl volume generation ls -q db | head -1)"
+swarmctl volume move --detach db
+# Cancel a backup, a restore or a move that runs
+swarmctl volume cancel db
+# Move the volumes of a stack or service to another node, with their tasks
+swarmctl volume move db
+swarmctl backup create db
 # Delete the backups from before the restore, without asking
-swarmctl backup-target prune --force spare/db
-swarmctl service create --name blog_db --label com.docker.stack.namespace=blog --constraint node.hostname!=n3 --mount src=blog_data,dst=/data swarm/demo
-# Back up all volumes of a stack at one instant
-swarmctl stack backup blog
-# List the backups of a stack
-swarmctl stack backups blog
-# Return all volumes of a stack to its latest backup, without asking
-swarmctl stack restore --force blog
+swarmctl backup prune --force db
 # Forget a target. The backups in it stay
-swarmctl backup-target rm spare
-swarmctl service rm db blog_db
-until swarmctl volume rm --force orders blog_data; do sleep 1; done
+swarmctl backup target rm spare
+swarmctl service rm db
+until swarmctl volume rm --force orders; do sleep 1; done
 
 mkdir shop && cd shop
 cat >Dockerfile <<'END'

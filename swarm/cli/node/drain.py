@@ -44,8 +44,8 @@ def wait_for_drain(
     # A large volume takes hours, so moves have no default limit.
     timeout_s = None if moves and timeout_ns is None else wait_limit_s(timeout_ns)
     with explain_interrupt(f"node ps {name}"):
-        services = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
-    show_restart(client, services, quiet=quiet)
+        moved = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
+    show_restart(client, moved, quiet=quiet)
     click.echo(f"verify: Node {name} is empty")
 
 
@@ -56,10 +56,10 @@ def _poll_drain(
     moves: DrainMoves | None,
     quiet: bool,
     timeout_s: float | None,
-) -> list[str]:
-    """Show the progress until the node is empty. Return the services that moves have stopped."""
+) -> list[api.TransferView]:
+    """Show the progress until the node is empty, and return the moves that have succeeded."""
     started, shown, display = time.monotonic(), "", new_display(quiet=quiet)
-    services: list[str] = []
+    moved: list[api.TransferView] = []
     while True:
         left, volumes = _find_remaining(client, node_id, name)
         text = _progress_line(client, left, volumes)
@@ -67,9 +67,10 @@ def _poll_drain(
             display.finish(text)
             shown = text
         for view in moves.poll(node_id) if moves else ():
-            services += _show_move(display, view)
+            _show_move(display, view)
+            moved += [view] if view.transfer.ended_at_ns else []
         if not (left or volumes):
-            return services
+            return moved
         if timeout_s is not None and time.monotonic() - started >= timeout_s:
             waited = format_duration(round(timeout_s * NS_PER_SECOND))
             raise CliError(f"Node {name} is not empty after {waited}: {text}. {_continues(name)}")
@@ -83,17 +84,16 @@ def _continues(name: str) -> str:
     )
 
 
-def _show_move(display: ProgressDisplay, view: api.TransferView) -> Sequence[str]:
-    """Show a move's progress or result. Once it has succeeded, return the services it stopped."""
+def _show_move(display: ProgressDisplay, view: api.TransferView) -> None:
+    """Show a move's progress or result. Raise CliError if it has failed."""
     if not view.transfer.ended_at_ns:
         show_transfer(display, view)
-        return ()
+        return
     try:
-        check_succeeded(view)
+        check_succeeded([view])
     except SwarmError as error:
         raise CliError(f"{error.message}\n{_continues(view.hostname)}") from None
     display.finish(describe_result(view))
-    return view.services
 
 
 def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.Task], list[str]]:
@@ -111,7 +111,7 @@ def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.T
     if found.volumes_to_move and found.node.status.state == api.NODE_STATE_DOWN:
         raise CliError(
             f"Node {name} is down, so {name_volumes(found.volumes_to_move)} can't move until it "
-            "returns. If the node is lost, use `swarmctl volume restore`."
+            "returns. If the node is lost, use `swarmctl backup restore`."
         )
     left = [view for view in client.tasks.list(node_ids=[node_id]) if not is_terminal(view.task)]
     keeps_stateful = spec.HasField("drain") and not spec.drain.stop_stateful

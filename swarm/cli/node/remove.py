@@ -1,4 +1,4 @@
-"""`swarmctl node rm`: removes nodes, and asks before their data is abandoned."""
+"""`swarmctl node rm`: removes nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.node.stolen import remove_stolen
 from swarm.cli.service.change_flags import plan_flag
-from swarm.cli.service.plan import ask_to_abandon, print_plan
+from swarm.cli.service.plan import print_plan
 
 
 @docker_command(
@@ -48,9 +48,8 @@ def rm(
         return api.PlannedChange(remove_node=api.RemoveNodeRequest(reference=key, force=force))
 
     def remove(reference: str) -> None:
-        change = removal_of(reference)
-        abandons = abandon_volumes or ask_to_abandon(client, change, "--abandon-volumes")
-        client.nodes.remove(change.remove_node.reference, force=force, abandon_volumes=abandons)
+        key = removal_of(reference).remove_node.reference
+        client.nodes.remove(key, force=force, abandon_volumes=abandon_volumes)
         if abandon_volumes:
             print_warnings([f"Switch {reference} off, because its containers may still run."])
 

@@ -25,7 +25,7 @@ _HEADINGS = {
     "backup_passwords": "Replace these backup targets, with a new location and password",
     "s3_keys": "Revoke the S3 keys of these backup targets",
     "repositories": "The node had keys that read and delete the backups in these repositories",
-    "restorable_volumes": "These volumes have backups. Restore each with `swarmctl volume restore`",
+    "restorable_volumes": "These volumes have backups. Restore each with `swarmctl backup restore`",
     "volumes": "These volumes have no backup. Give each up with `swarmctl volume abandon`",
     "tokens": "Replace these tokens. The thief can pose as a manager to those who use them",
 }
@@ -52,7 +52,7 @@ def remove_stolen(
     _warn_of_absent_managers(client)
     wait_for_rotation(client)
     click.echo(
-        "\nThe rotation of the root has ended. Make a new backup with `swarmctl cluster backup`, "
+        "\nThe rotation of the root has ended. Make a new backup with `swarmctl backup create`, "
         "and delete the older ones. They would bring back the stolen keys."
     )
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Sequence
 
 import click
 
 from swarm import api
 from swarm.cli.framework.errors import print_warnings
-from swarm.cli.framework.pruning import require_consent
 from swarm.client import Client
 from swarm.client.operations.plans import (
     NOUN_BY_TABLE,
@@ -52,23 +50,6 @@ def print_plan(
     return EXIT_CHANGES if has_changes else EXIT_NOTHING_TO_DO
 
 
-def ask_to_abandon(client: Client, change: api.PlannedChange, flag: str) -> bool:
-    """Return True if the change abandons data and the user agrees. Raise CliError if not agreed.
-
-    In a script, return False, so that the managers refuse the change unless it abandons nothing.
-    """
-    if not sys.stdin.isatty():
-        return False
-    plan = client.cluster.plan([change])
-    lost = [one.description for one in plan.volumes if one.abandoned]
-    if lost:
-        print_warnings(plan.warnings)
-        warning = "\n  ".join(["Services will run without this data:", *lost])
-        advice = "To use a backup instead, answer no and run `swarmctl volume restore`."
-        require_consent(f"{warning}\n{advice}", flag)
-    return bool(lost)
-
-
 def change_lines(
     answer: api.PlanResponse, diffs: list[list[Difference]], *, only_updates: bool = False
 ) -> list[str]:
@@ -84,9 +65,6 @@ def change_lines(
         f"{VERB_BY_ACTION[change.action]} {NOUN_BY_TABLE[change.table]} {change.name}"
         for change in answer.stack_changes
         if not is_sent_file(change)
-    ]
-    lines += [
-        f"{'abandon' if one.abandoned else 'use'} {one.description}" for one in answer.volumes
     ]
     for planned, all_found in zip(answer.objects, diffs, strict=True):
         found = _omit_defaults(all_found) if action_of(planned) == "create" else all_found

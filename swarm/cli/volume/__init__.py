@@ -1,1 +1,1 @@
-"""`swarmctl volume` and `backup-target`: volumes, their backups and their moves."""
+"""`swarmctl volume`: manages volumes, and moves and replaces their data."""

@@ -1,52 +1,65 @@
-"""`swarmctl volume create --from`: fills a new volume with a copy of a volume or folder."""
+"""`swarmctl volume create --from`: fills a new volume from a volume, a folder or an archive."""
 
 from __future__ import annotations
 
 import sys
-from contextlib import redirect_stdout, suppress
+from collections.abc import Sequence
+from contextlib import redirect_stdout
+from functools import partial
 
 import click
 
 from swarm import api
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.pruning import ask_at_terminal
-from swarm.cli.service.wait import new_display
-from swarm.cli.volume.transfers import preview_transfer, show_transfer
+from swarm.cli.volume.transfers import cancel_quietly, finish_or_cancel
 from swarm.client import Client, SwarmError
-from swarm.client.operations.transfers import wait_for_transfer
+from swarm.client.operations.transfer_previews import list_warnings
+from swarm.client.operations.transfers import upload_archive
+from swarm.model.messages import copy_with
+from swarm.model.transfers import ARCHIVE_SOURCE
 from swarm.model.units import join_names
 
+_CHUNK_BYTES = 256 << 10
 
-def create_from(client: Client, source: str, name: str) -> None:
+
+def create_from(client: Client, source: str, name: str, node: str) -> None:
     """Copy the data, and say on stderr which services are stopped now."""
-    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY, volume=source, as_name=name)
+    is_archive, kind = source == ARCHIVE_SOURCE, api.TRANSFER_KIND_IMPORT
+    if is_archive and sys.stdin.isatty():
+        raise CliError("--from - reads a tar archive from stdin. Redirect stdin.", EXIT_USAGE)
+    request = api.CreateTransferRequest(kind=kind, name=source, as_name=name, to_node=node)
     # As in Docker, scripts read only the volume's name from stdout.
     with redirect_stdout(sys.stderr):
-        if writers := preview_transfer(client, request).services:
+        (view,) = client.transfers.create(copy_with(request, dry_run=True)).transfers
+        if view.writers:
             ask_at_terminal(
-                f"This stops {join_names(writers)} until your next deployment, so that the copy "
-                "misses no write."
+                f"This stops {join_names(view.writers)} until your next deployment, so that the "
+                "copy misses no write."
             )
-        view = _wait_or_cancel(client, client.transfers.create(request).transfer.id)
-        click.echo(f"Copied {source} to volume {name} on {view.hostname}. The original stays.")
-        if view.services:
-            click.echo(_describe_next_steps(view, name))
+        (view,) = client.transfers.create(request).transfers
+        if is_archive:
+            _upload_stdin(client, view)
+        (view,) = finish_or_cancel(client, [view], quiet=False)
+        print_warnings(list_warnings([view]))
+        what = "the archive" if is_archive else source
+        click.echo(f"Copied {what} to volume {name} on {view.to_hostname}. The original stays.")
+        if view.writers:
+            click.echo(_describe_next_steps(view.writers, name))
 
 
-def _wait_or_cancel(client: Client, transfer_id: str) -> api.TransferView:
-    display = new_display(quiet=False)
+def _upload_stdin(client: Client, view: api.TransferView) -> None:
     try:
-        return wait_for_transfer(client, transfer_id, lambda now: show_transfer(display, now))
-    except KeyboardInterrupt:
-        # If it is too late to cancel, the user must still learn which services are stopped.
-        with suppress(SwarmError):
-            client.transfers.cancel(transfer_id)
-        return wait_for_transfer(client, transfer_id)
+        upload_archive(client, view, iter(partial(sys.stdin.buffer.read, _CHUNK_BYTES), b""))
+    except (SwarmError, KeyboardInterrupt):
+        cancel_quietly(client, [view])
+        raise
 
 
-def _describe_next_steps(view: api.TransferView, name: str) -> str:
-    service = view.services[0] if len(view.services) == 1 else "SERVICE"
+def _describe_next_steps(writers: Sequence[str], name: str) -> str:
+    service = writers[0] if len(writers) == 1 else "SERVICE"
     return (
-        f"Scaled {', '.join(view.services)} to 0, because the copy would miss further writes.\n"
+        f"Scaled {', '.join(writers)} to 0, because the copy would miss further writes.\n"
         f"To use the copy, mount {name} in your Compose file and deploy it. Without a file, run:\n"
         f"  swarmctl service update --mount-add source={name},target=PATH --replicas 1 {service}\n"
         "To keep using the original, run:\n"

@@ -21,16 +21,12 @@ from swarm.client import NotFoundError
 from swarm.client.operations.volumes import (
     check_removable,
     create_volume,
-    list_kept,
     list_volumes,
     prune_volumes,
-    remove_kept,
     remove_volumes,
     select_volumes,
-    shown_name,
 )
 from swarm.model.docker.volume import volume_to_json
-from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size
 
 _COLUMNS = (
@@ -43,24 +39,15 @@ _COLUMNS = (
     Column("Scope", "SCOPE", default=False),
     Column("Labels", "LABELS", default=False),
 )
-_KEPT_COLUMNS = (
-    Column("ID", "ID"),
-    Column("Name", "VOLUME NAME"),
-    Column("Node", "NODE"),
-    Column("KeptSince", "KEPT"),
-    Column("Reason", "REASON"),
-)
 
 volume = DockerGroup(
     "volume",
     help="Manage volumes",
     lazy=(
-        lazy_verb("abandon", "volume.choose:abandon"),
-        lazy_verb("backup", "volume.backups:backup"),
-        lazy_verb("backups", "volume.backups:backups"),
-        lazy_verb("choose", "volume.choose:choose"),
+        lazy_verb("abandon", "volume.generations:abandon"),
+        lazy_verb("cancel", "volume.move:cancel"),
+        lazy_verb("generation", "volume.generations:generation"),
         lazy_verb("move", "volume.move:move"),
-        lazy_verb("restore", "volume.restore:restore"),
     ),
     unsupported=("update",),
 )
@@ -81,8 +68,12 @@ volume = DockerGroup(
     "--driver", "-d", type=flags.STRING, default="local", help="Specify volume driver name"
 )
 @click.option(
-    "--from", "source", type=flags.STRING, help="Copy the data of [NODE:]VOLUME or NODE:/FOLDER"
+    "--from",
+    "source",
+    type=flags.STRING,
+    help="Copy [NODE:]VOLUME, NODE:/FOLDER, or - for a tar archive",
 )
+@click.option("--node", type=flags.NODE, help="Store the data from --from on this node")
 @flags.list_option("--label", help="Set metadata for a volume")
 @flags.list_option("--opt", "-o", type=flags.metavar("map"), help="Set driver specific options")
 @click.argument("name", metavar="VOLUME", required=False)
@@ -92,6 +83,7 @@ def create(
     name: str | None,
     driver: str,
     source: str | None,
+    node: str | None,
     label: Sequence[str],
     opt: Sequence[str],
 ) -> None:
@@ -102,9 +94,11 @@ def create(
             raise CliError("--from needs a source, and a name for the new volume", EXIT_USAGE)
         if driver != "local" or label or opt:
             raise CliError("--from can't be used with --driver, --label or --opt", EXIT_USAGE)
-        create_from(session.client, source, name)
+        create_from(session.client, source, name, node or "")
         click.echo(name)
         return
+    if node:
+        raise CliError("--node can only be used with --from", EXIT_USAGE)
     wanted = api.Volume(name=name or "", driver=driver, labels=to_map(label), options=to_map(opt))
     made = create_volume(session.client, wanted)
     has_labels = wanted.labels.items() <= made.labels.items()
@@ -117,16 +111,8 @@ def create(
 @flags.filter_option()
 @flags.format_option()
 @flags.quiet_option("Only display volume names")
-@flags.docker_bool_option("--kept", help="List the old data that restores and moves have kept")
 @click.pass_obj
-def ls(
-    session: Session, filter: tuple[str, ...], format: str | None, quiet: bool, kept: bool
-) -> None:
-    if kept:
-        if filter:
-            raise CliError("--filter can't be used with --kept", EXIT_USAGE)
-        print_list(map(_kept_row, _list_kept(session)), _KEPT_COLUMNS, format=format, quiet=quiet)
-        return
+def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
     volumes = _list_volumes(session, filter)
     rows = [_to_row(found) for found in volumes]
     if quiet:
@@ -139,13 +125,11 @@ def ls(
 
 @volume.command("inspect", help="Display detailed information on one or more volumes")
 @flags.inspect_format_option()
-@click.option("--node", type=flags.NODE, help="Show the volumes on this node, even if abandoned")
+@click.option("--node", type=flags.NODE, help="Show only the volumes on this node")
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
 def inspect(session: Session, names: tuple[str, ...], format: str | None, node: str | None) -> None:
     known = [one for one in _list_volumes(session) if _is_on(one, node)]
-    active = {one.name for one in known if not one.is_abandoned}
-    known = [one for one in known if not (one.is_abandoned and one.name in active)]
     found = [volume_to_json(one) for name in names for one in select_volumes(known, name)]
     errors = [_no_such(name) for name in names if not select_volumes(known, name)]
     print_inspect(found, errors, format=format)
@@ -156,15 +140,12 @@ def inspect(session: Session, names: tuple[str, ...], format: str | None, node: 
     "--force", "-f", help="Don't ask, and don't fail if a volume doesn't exist"
 )
 @click.option("--node", type=flags.NODE, help="Remove the volumes from this node only")
-@flags.docker_bool_option("--kept", help="Remove kept data, by the IDs from `volume ls --kept`")
 @plan_flag
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
 def rm(
-    session: Session, names: tuple[str, ...], force: bool, node: str | None, kept: bool, plan: bool
+    session: Session, names: tuple[str, ...], force: bool, node: str | None, plan: bool
 ) -> int | None:
-    if kept:
-        return _remove_kept(session, names, node, force=force, plan=plan)
     client = session.client
     known = [found for found in _list_volumes(session) if _is_on(found, node)]
 
@@ -193,28 +174,6 @@ def rm(
         going = (found for name in dict.fromkeys(names) for found in find(name))
         return _print_removals([f"volume {_place_of(found)}" for found in going])
     act_on_each(dict.fromkeys(names), remove)
-    return None
-
-
-def _remove_kept(
-    session: Session, ids: Sequence[str], node: str | None, *, force: bool, plan: bool
-) -> int | None:
-    by_id = {one.id: one for one in _list_kept(session) if one.id in ids and _is_on(one, node)}
-
-    def remove(kept_id: str) -> None:
-        folder = by_id.get(kept_id)
-        if folder is None and not force:
-            raise NotFoundError(f"Error: no such kept folder: {kept_id}")
-        if folder is None or plan:
-            return
-        if not force:
-            require_consent(f"This deletes {_describe_kept(folder)}.", "--force")
-        remove_kept(session.client, folder)
-
-    if plan:
-        try_each(dict.fromkeys(ids), remove)
-        return _print_removals([_describe_kept(folder) for folder in by_id.values()])
-    act_on_each(dict.fromkeys(ids), remove)
     return None
 
 
@@ -250,24 +209,16 @@ def prune(
     return None
 
 
-def _is_on(found: api.Volume | api.KeptFolder, node: str | None) -> bool:
+def _is_on(found: api.Volume, node: str | None) -> bool:
     return node is None or node in (found.hostname, found.node_id)
 
 
 def _place_of(found: api.Volume) -> str:
-    return f"{shown_name(found)} on {found.hostname}" if found.node_id else found.name
+    return f"{found.name} on {found.hostname}" if found.node_id else found.name
 
 
 def _format_list(volumes: Sequence[api.Volume]) -> str:
     return ", ".join(f"volume {_place_of(found)}" for found in volumes)
-
-
-def _describe_kept(folder: api.KeptFolder) -> str:
-    when = time_ago(folder.kept_at_ns).lower()
-    noun = "volume" if len(folder.volumes) == 1 else "volumes"
-    return (
-        f"the data that {noun} {name_volumes(folder.volumes)} had on {folder.hostname} until {when}"
-    )
 
 
 def _print_removals(descriptions: Sequence[str]) -> int:
@@ -276,12 +227,6 @@ def _print_removals(descriptions: Sequence[str]) -> int:
         click.echo(f"remove {description}")
     click.echo(f"Plan: {len(descriptions)} to remove. Nothing was changed.")
     return EXIT_CHANGES if descriptions else EXIT_NOTHING_TO_DO
-
-
-def _list_kept(session: Session) -> list[api.KeptFolder]:
-    kept, warnings = list_kept(session.client)
-    _print_warnings(warnings)
-    return kept
 
 
 def _list_volumes(session: Session, filter: Sequence[str] = ()) -> list[api.Volume]:
@@ -302,7 +247,7 @@ def _no_such(name: str) -> NotFoundError:
 def _to_row(found: api.Volume) -> dict[str, object]:
     return {
         "Driver": found.driver,
-        "Name": shown_name(found),
+        "Name": found.name,
         "Node": found.hostname,
         "LastBackup": _describe_last_backup(found.coverage),
         "Status": found.status,
@@ -321,13 +266,3 @@ def _describe_last_backup(coverage: api.Coverage) -> str:
     if coverage.problem:
         return f"{last} (see the warning)"
     return last if coverage.is_recent else f"{last} (old or unreachable)"
-
-
-def _kept_row(folder: api.KeptFolder) -> dict[str, object]:
-    return {
-        "ID": folder.id,
-        "Name": ",".join(folder.volumes),
-        "Node": folder.hostname,
-        "KeptSince": time_ago(folder.kept_at_ns),
-        "Reason": "moved to another node" if folder.has_moved else "replaced",
-    }

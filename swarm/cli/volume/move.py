@@ -1,4 +1,4 @@
-"""`swarmctl volume move`: takes a volume and its tasks to another node."""
+"""`swarmctl volume move` and `cancel`: take data to another node, and end transfers."""
 
 from __future__ import annotations
 
@@ -7,44 +7,58 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
-from swarm.client.operations.transfer_previews import describe_services
-from swarm.model.transfers import name_volumes
+from swarm.client.operations.transfer_previews import preview_transfers
+from swarm.client.operations.transfers import find_running
+from swarm.model.transfers import describe_transfer
 
 
 @docker_command(
     "move",
-    help="Move a volume and its tasks to another node",
-    epilog="The data is copied while the tasks run. They stop only for the last changes. Volumes "
-    "that a task mounts together move together.",
+    help="Move a stack's volumes and their tasks to another node",
+    epilog="The data is copied while the tasks run. They stop only for the last changes. You can "
+    "also name a service that has no stack, or one of the volumes.",
 )
-@click.option("--to", type=flags.NODE, help="Move to this node (default: the scheduler chooses)")
+@click.option(
+    "--to", type=flags.NODE, default="", help="Move to this node (default: the scheduler chooses)"
+)
 @transfers.transfer_flags
-@click.argument("name", metavar="VOLUME")
+@click.argument("name", metavar="STACK")
 @click.pass_obj
 def move(
     session: Session,
     name: str,
-    to: str | None,
-    node: str | None,
-    cancel: bool,
+    to: str,
+    node: str,
     detach: bool,
     quiet: bool,
     plan: bool,
 ) -> int | None:
     client, kind = session.client, api.TRANSFER_KIND_MOVE
-    request = api.CreateTransferRequest(kind=kind, volume=name, node=node or "", to_node=to or "")
-    if cancel:
-        return transfers.cancel_transfers(client, request, plan=plan)
+    request = api.CreateTransferRequest(kind=kind, name=name, node=node, to_node=to)
     if plan:
-        view = transfers.preview_transfer(client, request)
-        names, to = (
-            name_volumes(view.transfer.volumes, view.transfer),
-            view.to_hostname or "another node",
-        )
-        stops = describe_services([view], "stop while the last changes are copied")
-        return transfers.print_transfer_plan(
-            [f"Move {names} from {view.hostname} to {to}.", *stops]
-        )
-    return transfers.run_transfer(client, request, detach=detach, quiet=quiet)
+        preview = preview_transfers(client, request)
+        return transfers.print_transfer_plan(preview.lines, preview.warnings)
+    return transfers.run_transfers(client, request, detach=detach, quiet=quiet)
+
+
+@docker_command(
+    "cancel",
+    help="Cancel the running backups, restores and moves of a stack",
+    epilog="The data stays as it was, and stopped tasks start again. You can also name a service "
+    "that has no stack, or one of the volumes.",
+)
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def cancel(session: Session, name: str) -> None:
+    views = find_running(session.client, name)
+    if not views:
+        raise CliError(f"No backup, restore or move of {name} runs. See `swarmctl volume ls`.")
+    for view in views:
+        session.client.transfers.cancel(view.transfer.id)
+        click.echo(f"Cancelled the {describe_transfer(view.transfer)}.")
+        if view.transfer.by_drain:
+            end = f"swarmctl node update --availability active {view.hostname}"
+            print_warnings([f"The drain will try again. To end the drain, run `{end}`."])

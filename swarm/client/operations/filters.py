@@ -174,6 +174,13 @@ def _container_created_ns(client: Client, reference: str) -> int:
     return get_container(client, reference).service.meta.created_at_ns
 
 
+def _labels_of_volume(volume: api.Volume) -> Mapping[str, str]:
+    """Add the stack's label to its unnamed and copied volumes, but not to external ones."""
+    owner = volume.owner
+    is_own = owner.is_stack and (volume.service_name or volume.name.startswith(f"{owner.name}_"))
+    return {STACK_LABEL: owner.name, **volume.labels} if is_own else volume.labels
+
+
 def _matches_name(name: str, pattern: str) -> bool:
     """Return True if `pattern` matches the name as a substring or a regular expression."""
     try:
@@ -337,11 +344,8 @@ FILTERS: Mapping[str, Mapping[str, Filter]] = {
     "volume": {
         "dangling": _flag(lambda v: v.dangling),
         "driver": _equal(lambda v: v.driver),
-        # Only the managers know the stack of an anonymous or copied volume.
-        "label": _label(lambda v: {STACK_LABEL: v.stack, **v.labels} if v.stack else v.labels),
-        "name": Filter(
-            lambda v, text: _matches_name(v.name, text) or _matches_name(v.alias or v.name, text)
-        ),
+        "label": _label(_labels_of_volume),
+        "name": Filter(lambda v, text: _matches_name(v.name, text)),
         "node": Filter(lambda v, text: text in (v.hostname, v.node_id)),
     },
     "volume prune": _PRUNE_LABELS,

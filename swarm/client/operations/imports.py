@@ -120,7 +120,7 @@ def group_by_place(
 def _place_idle(tasks: Collection[api.TaskSpec], existing: Sequence[api.Volume]) -> list[str]:
     """Return constraints for services that have no task in the plan, such as scheduled jobs."""
     mounted = {mount.source for task in tasks for mount in task.container.mounts}
-    node_ids = {one.node_id for one in existing if one.name in mounted and not one.is_abandoned}
+    node_ids = {one.node_id for one in existing if one.name in mounted}
     if len(node_ids := node_ids - {""}) == 1:
         return [*map(_require_node, node_ids)]
     return sorted({text for task in tasks for text in task.placement.constraints})

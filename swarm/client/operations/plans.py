@@ -143,7 +143,7 @@ def find_changes(answer: api.PlanResponse) -> tuple[list[list[Difference]], bool
     """Return the differences in each planned object, and whether the plan changes anything."""
     diffs = [_diff_object(planned) for planned in answer.objects]
     moves_tasks = answer.tasks_started or answer.tasks_stopped or answer.cut_off
-    others = answer.builds or answer.stack_changes or answer.volumes
+    others = answer.builds or answer.stack_changes
     return diffs, bool(any(diffs) or moves_tasks or others)
 
 
@@ -197,10 +197,6 @@ def plan_to_json(answer: api.PlanResponse) -> Json:
                 "Differences": [diff.to_json() for diff in found],
             }
             for planned, found in zip(answer.objects, diffs, strict=True)
-        ],
-        "Volumes": [
-            {"Description": volume.description, "Abandoned": volume.abandoned}
-            for volume in answer.volumes
         ],
         "Warnings": list(answer.warnings),
         "TasksStarted": answer.tasks_started,

@@ -41,7 +41,7 @@ def resolve_files(
     cluster = ClusterData(
         [view.spec for view in services_of(client, stack.name)],
         client.volumes.list().volumes,
-        list(_list_folders(client)),
+        dict(_list_folders(client)),
     )
     adopt_imported_paths(stack, cluster, paths)
     try:
@@ -95,12 +95,13 @@ def _find_imported(stack: Stack, written: str) -> str:
     raise SwarmError(f"Can't import {written}, because no selected service mounts it. {hint}")
 
 
-def _list_folders(client: Client) -> Iterator[api.VolumeRecord]:
-    """Yield the records of the nodes' folders that hold data. Only admins can see them."""
+def _list_folders(client: Client) -> Iterator[tuple[str, str]]:
+    """Yield the path and hostname of each node's folder that holds data. Only admins see them."""
     try:
-        for page in client.cluster.watch(api.WatchRequest(tables=[api.TABLE_VOLUME_RECORD])):
-            records = (event.object.volume_record for event in page.events)
-            yield from (one for one in records if is_folder(one.name) and not one.abandoned)
+        for page in client.cluster.watch(api.WatchRequest(tables=[api.TABLE_DATASET])):
+            for dataset in (event.object.dataset for event in page.events):
+                paths = (one.name for one in dataset.volumes if is_folder(one.name))
+                yield from ((path, dataset.hostname) for path in paths if dataset.node_id)
             if page.current:
                 return
     except RefusedError:

@@ -1,90 +1,125 @@
-"""Say what a backup, a restore or a move will do, for swarmctl and the dashboard."""
+"""Say what transfers will do, for swarmctl and the dashboard."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import time
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 from swarm import api
 from swarm.client import Client, NotFoundError
+from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP_FOLDERS
-from swarm.model.transfers import name_volumes
-from swarm.model.units import join_names
+from swarm.model.transfers import describe_backup, is_backup, name_volumes
+from swarm.model.units import join_names, truncate_id
+from swarm.model.volumes import describe_owner
 
 
-def list_restore_effects(parts: Sequence[api.TransferView]) -> list[str]:
-    """Say which data a restore replaces, and what happens to the services."""
-    replacing = [view for view in parts if view.replaced]
-    lines = [
-        f"This replaces the present data of {name_volumes(view.replaced, view.transfer)}. "
-        f"The old data is kept on {view.hostname}."
-        for view in replacing
-    ]
-    for view in (view for view in replacing if view.node_down):
-        lines += describe_services([view], f"start on {view.to_hostname}")
-    running = (view for view in replacing if not view.node_down)
-    return lines + describe_services(running, "stop while the data is replaced")
+class Preview(NamedTuple):
+    """The result of a dry run. Send `request` to start what the user has seen."""
+
+    request: api.CreateTransferRequest
+    views: list[api.TransferView]
+    lines: list[str]
+    warnings: list[str]
 
 
-def list_restore_warnings(client: Client, parts: Sequence[api.TransferView]) -> list[str]:
-    hostnames = [view.hostname for view in parts if view.replaced and view.node_down]
-    advice = [advise_switching_off(client, hostnames)] if hostnames else []
-    return [*advice, *list_warnings(parts)]
+def preview_transfers(client: Client, request: api.CreateTransferRequest) -> Preview:
+    """Ask the managers what the request would do. Raise SwarmError if they would refuse it."""
+    answer = client.transfers.create(copy_with(request, dry_run=True, replace_silent=True))
+    views = list(answer.transfers)
+    lines = [line for view in views for line in _describe_plan(view)]
+    silent = [view.hostname for view in views if view.transfer.replaces_silent]
+    warnings = [*answer.warnings, *_warn_of_silent(client, silent), *list_warnings(views)]
+    # The user hasn't agreed to replace the data of a node that goes down after this preview.
+    request = copy_with(request, replace_silent=bool(silent))
+    if request.kind == api.TRANSFER_KIND_RESTORE and len(views) == 1:
+        # A newer backup may be made while the user reads the preview.
+        request.backup_id = views[0].transfer.backup.id
+        lines += _describe_release(client, views[0].transfer)
+    return Preview(request, views, lines, warnings)
 
 
-def describe_release(client: Client, request: api.CreateTransferRequest, number: int) -> list[str]:
+def describe_data(transfer: api.Transfer) -> str:
+    """Return a text such as "shop_db and shop_uploads of stack shop"."""
+    if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
+        return "the cluster's state and images"
+    names = name_volumes(one.name for one in transfer.volumes) or "the data"
+    return f"{names} of {describe_owner(transfer.owner)}"
+
+
+def _describe_plan(view: api.TransferView) -> Iterator[str]:
+    transfer, data = view.transfer, describe_data(view.transfer)
+    to, effect = view.to_hostname or "another node", "stop while the data is replaced"
+    if is_backup(transfer):
+        effect = "are paused for a moment"
+        yield f"Back up {data} to {view.target_name}."
+    elif transfer.kind == api.TRANSFER_KIND_MOVE:
+        effect = "stop while the last changes are copied"
+        yield f"Move {data} from {view.hostname} to {to}."
+    else:
+        yield _describe_replacement(view)
+        if transfer.generation_id:
+            yield f"The present data stays on {view.hostname}, but the services won't see it."
+    if view.services:
+        effect = f"start on {to}" if transfer.replaces_silent else effect
+        yield f"These services {effect}: {', '.join(view.services)}"
+
+
+def _describe_replacement(view: api.TransferView) -> str:
+    transfer, data = view.transfer, describe_data(view.transfer)
+    if transfer.kind == api.TRANSFER_KIND_RESET:
+        return f"Let {data} start empty."
+    if transfer.kind == api.TRANSFER_KIND_RETURN:
+        source = f"generation {truncate_id(transfer.sources[0])}"
+    else:
+        backup = transfer.backup
+        source = f"{describe_backup(backup, time.time_ns())} ({truncate_id(backup.id)})"
+    return f"Restore {data} on {view.to_hostname} from {source}."
+
+
+def _describe_release(client: Client, restore: api.Transfer) -> list[str]:
     """Say which release ran at the backup, and how to return to it if another one runs now."""
+    stack, number = restore.backup.owner.name, restore.backup.release
     if not number:
         return []
-    text = f"Release {number} of {request.stack} ran when the backup was taken."
+    text = f"Release {number} of {stack} ran when the backup was taken."
     # A rollback gives a new number to the services of an earlier release.
     origin_by_number: dict[int, int] = {}
     with suppress(NotFoundError):
-        for view in client.stacks.history(request.stack):
+        for view in client.stacks.history(stack):
             source = view.release.rollback_to or view.release.number
             origin_by_number[view.release.number] = origin_by_number.get(source, source)
-    if request.as_name or number not in origin_by_number:
+    if restore.owner.name != stack or number not in origin_by_number:
         return [text]
     current = max(origin_by_number)
     if origin_by_number[number] != origin_by_number[current]:
         text += (
             f" Release {current} runs now. To return to the old one too, run "
-            f"`swarmctl stack rollback --to {number} {request.stack}`."
+            f"`swarmctl stack rollback --to {number} {stack}`."
         )
     return [text]
 
 
-def describe_undo(parts: Sequence[api.TransferView]) -> list[str]:
-    """Name the command that undoes a stack's restore, if the restore keeps data for that."""
-    if not any(view.replaced and view.kept_id for view in parts):
+def _warn_of_silent(client: Client, hostnames: list[str]) -> list[str]:
+    if not hostnames:
         return []
-    text = f"To undo the restore, run `swarmctl stack restore --undo {parts[0].transfer.stack}`."
-    if hostnames := sorted({view.hostname for view in parts if view.node_down}):
-        text += f" That won't bring back the data of {join_names(hostnames)}."
-    return [text]
-
-
-def describe_services(parts: Iterable[api.TransferView], what_happens: str) -> list[str]:
-    """Return the line of a plan that names the transfers' services, if they have any."""
-    names = sorted({name for view in parts for name in view.services})
-    return [f"These services {what_happens}: {', '.join(names)}"] if names else []
-
-
-def advise_switching_off(client: Client, hostnames: Iterable[str]) -> str:
     if client.cluster.get().cluster.is_test_restore:
-        return "The living cluster's nodes keep their volumes, and can keep running."
-    return (
-        f"Switch {join_names(sorted(set(hostnames)))} off first. If a machine is only cut off, its "
-        "containers keep running, and the restored volumes won't get their writes."
+        return ["The living cluster's nodes keep their volumes, and can keep running."]
+    names = join_names(sorted(set(hostnames)))
+    advice = (
+        f"Switch {names} off first. A node that is down may only be cut off. Its containers then "
+        "keep running, and the new volumes won't get their writes."
     )
+    return [advice]
 
 
-def list_warnings(parts: Iterable[api.TransferView]) -> list[str]:
-    return list(dict.fromkeys(filter(None, (view.transfer.warning for view in parts))))
-
-
-def describe_left_out(parts: Iterable[api.TransferView]) -> list[str]:
-    return advise_on_folders(path for view in parts for path in view.left_out)
+def list_warnings(views: Iterable[api.TransferView]) -> list[str]:
+    """Return what the user should know about the transfers that haven't failed."""
+    sound = [view for view in views if not view.transfer.error]
+    warnings = dict.fromkeys(filter(None, (view.transfer.warning for view in sound)))
+    return [*warnings, *advise_on_folders(path for view in sound for path in view.left_out)]
 
 
 def advise_on_folders(paths: Iterable[str]) -> list[str]:

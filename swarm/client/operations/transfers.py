@@ -1,6 +1,6 @@
 """Wait for backups, restores and moves of volumes, and say what they are doing.
 
-`client.transfers.create` starts a transfer. The managers finish it even if nobody waits.
+`client.transfers.create` starts transfers. The managers finish them even if nobody waits.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ from collections.abc import Callable, Iterable, Sequence
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import QUICK_VERIFY_S, wait_for_services
-from swarm.client.operations.service_states import get_existing
 from swarm.model.services.modes import is_job
-from swarm.model.transfers import describe_transfer
-from swarm.model.volumes import is_anonymous_name
+from swarm.model.services.updates import awaited_to_complete
+from swarm.model.stacks.stacks import stack_of
+from swarm.model.transfers import describe_transfer, has_ended, is_backup
+from swarm.model.volumes import PREFIX_MIN, is_anonymous_name, resolve_unnamed
 
 # Progress is never stored, so no watch reports it.
 _POLL_S = 0.25
@@ -22,57 +23,53 @@ _ACTIVITY_BY_PHASE = {
     api.TRANSFER_PHASE_PREPARING: "preparing",
     api.TRANSFER_PHASE_STOPPING: "stopping the tasks",
     api.TRANSFER_PHASE_LAST_PASS: "copying the last changes",
-    api.TRANSFER_PHASE_INSTALLING: "putting the data in place",
 }
 
 
-def wait_for_transfer(
+def wait_for_transfers(
     client: Client,
-    transfer_id: str,
-    on_progress: Callable[[api.TransferView], object] = lambda _: None,
-) -> api.TransferView:
-    """Wait until a transfer has ended, and return it. Raise SwarmError if it has failed.
-
-    The tasks that it has stopped may not run yet. `wait_for_restart` waits for them.
-    """
-    (view,) = wait_for_parts(client, [transfer_id], lambda parts: on_progress(parts[0]))
-    check_succeeded(view)
-    return view
-
-
-def wait_for_parts(
-    client: Client,
-    transfer_ids: Sequence[str],
+    started: Sequence[api.TransferView],
     on_progress: Callable[[Sequence[api.TransferView]], object] = lambda _: None,
 ) -> Sequence[api.TransferView]:
-    """Wait until all parts of a stack's backup or restore have ended, and return them in order.
+    """Wait until the transfers have ended, and return them in order, even if they have failed.
 
-    A part that has failed raises no error. `on_progress` gets the parts that still run.
+    `on_progress` gets those that still run. The tasks that a transfer has stopped may not run yet.
     """
+    ids = [view.transfer.id for view in started]
     ended_by_id: dict[str, api.TransferView] = {}
-    while True:
-        # The managers forget a part an hour after its end, while another one may still run.
-        awaited = [key for key in transfer_ids if key not in ended_by_id]
-        views = client.transfers.list(awaited, with_progress=True)
-        if len(views) < len(awaited):
-            raise NotFoundError(
-                "The managers no longer know this transfer. See `swarmctl volume ls`."
-            )
-        ended_by_id |= {view.transfer.id: view for view in views if view.transfer.ended_at_ns}
-        running = [view for view in views if not view.transfer.ended_at_ns]
-        if not running:
-            return [ended_by_id[key] for key in transfer_ids]
-        on_progress(running)
+    # The managers forget a transfer an hour after its end, while another one may still run.
+    while awaited := [key for key in ids if key not in ended_by_id]:
+        views = _get_transfers(client, awaited)
+        ended_by_id |= {view.transfer.id: view for view in views if has_ended(view.transfer)}
+        if running := [view for view in views if not has_ended(view.transfer)]:
+            on_progress(running)
+            time.sleep(_POLL_S)
+    return [ended_by_id[key] for key in ids]
+
+
+def _get_transfers(client: Client, ids: Sequence[str]) -> Sequence[api.TransferView]:
+    views = client.transfers.list(ids, with_progress=True)
+    if len(views) < len(ids):
+        raise NotFoundError("The managers no longer know this transfer. See `swarmctl volume ls`.")
+    return views
+
+
+def upload_archive(client: Client, view: api.TransferView, archive: Iterable[bytes]) -> None:
+    """Wait until an import is ready for its tar archive, and send that in chunks."""
+    while view.transfer.phase < api.TRANSFER_PHASE_COPYING:
         time.sleep(_POLL_S)
+        (view,) = _get_transfers(client, [view.transfer.id])
+    check_succeeded([view])
+    client.transfers.send_archive(view.transfer.id, archive)
 
 
-def check_succeeded(*parts: api.TransferView) -> None:
+def check_succeeded(views: Iterable[api.TransferView]) -> None:
     """Raise SwarmError if one of the transfers has failed or was cancelled."""
-    if failures := [text for view in parts if (text := describe_failure(view))]:
+    if failures := [text for view in views if (text := _describe_failure(view))]:
         raise SwarmError("\n".join(failures))
 
 
-def describe_failure(view: api.TransferView) -> str:
+def _describe_failure(view: api.TransferView) -> str:
     """Return why a transfer that has ended didn't succeed, or "" if it did."""
     what = describe_transfer(view.transfer)
     if view.transfer.cancelled:
@@ -81,14 +78,15 @@ def describe_failure(view: api.TransferView) -> str:
 
 
 def wait_for_restart(
-    client: Client, services: Iterable[str], *, timeout_s: float | None = None
+    client: Client, ended: Iterable[api.TransferView], *, timeout_s: float | None = None
 ) -> list[str]:
-    """Wait until the services of a restore or move run again, and return their names.
+    """Wait until the services that the transfers have stopped run again, and return their names.
 
-    Jobs aren't awaited. `wait_for_services` describes the errors.
+    `wait_for_services` describes the errors.
     """
-    views = get_existing(client, dict.fromkeys(services))
-    names = [view.service.name for view in views if not is_job(view.spec)]
+    stopping = [view for view in ended if not (is_backup(view.transfer) or view.transfer.error)]
+    services = client.services.list() if stopping else ()
+    names = sorted({name for view in stopping for name in _list_restarting(view, services)})
     if names:
         wait_for_services(
             client,
@@ -101,22 +99,36 @@ def wait_for_restart(
     return names
 
 
-def find_running(client: Client, request: api.CreateTransferRequest) -> list[api.TransferView]:
-    """Return the unfinished transfers that have the request's kind, and its stack or volume."""
+def _list_restarting(view: api.TransferView, services: Sequence[api.ServiceView]) -> set[str]:
+    """Return the services that must run or complete after a transfer."""
+    stopped = [one for one in services if one.service.name in view.services]
+    names = {one.service.name for one in stopped if not is_job(one.spec)}
+    if view.transfer.kind == api.TRANSFER_KIND_MOVE:
+        return names
+    # On replaced data, the jobs run again that other services wait for.
+    stacks = {stack_of(one.spec.annotations.labels) for one in stopped} - {""}
+    related = [s for s in services if s in stopped or stack_of(s.spec.annotations.labels) in stacks]
+    for one in related:
+        if jobs := awaited_to_complete([one.spec]):
+            names |= {one.service.name, *jobs}
+    return names & {one.service.name for one in services}
 
-    def is_named(name: str) -> bool:
-        is_prefix = is_anonymous_name(name) and name.startswith(request.volume)
-        return is_prefix or name == request.volume
 
-    def fits(view: api.TransferView) -> bool:
-        transfer = view.transfer
-        if request.stack:
-            return transfer.stack == (request.as_name or request.stack)
-        names = [*transfer.volumes, *transfer.sources, *transfer.aliases.values()]
-        return request.node in ("", view.hostname, transfer.node_id) and any(map(is_named, names))
+def name_to_cancel(transfer: api.Transfer) -> str:
+    """Return a name by which `find_running` finds the transfer."""
+    return transfer.owner.name or transfer.repository or transfer.volumes[0].name
 
-    running = (view for view in client.transfers.list() if not view.transfer.ended_at_ns)
-    return [view for view in running if view.transfer.kind == request.kind and fits(view)]
+
+def find_running(client: Client, name: str) -> list[api.TransferView]:
+    """Return the unfinished transfers of a stack, of a service without a stack, or of a volume."""
+
+    def is_named(volume: str) -> bool:
+        is_prefix = is_anonymous_name(volume) and len(name) >= PREFIX_MIN
+        return volume.startswith(name) if is_prefix else volume == resolve_unnamed(name)
+
+    running = [view for view in client.transfers.list() if not has_ended(view.transfer)]
+    owned = [view for view in running if name_to_cancel(view.transfer) == name]
+    return owned or [v for v in running if any(is_named(one.name) for one in v.transfer.volumes)]
 
 
 class DrainMoves:

@@ -16,7 +16,7 @@ from swarm.client.operations.names import natural_key
 from swarm.model.calls.rejections import VOLUME_IN_USE
 from swarm.model.services.containers import is_container
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
-from swarm.model.volumes import PREFIX_MIN, is_anonymous_name
+from swarm.model.volumes import PREFIX_MIN, is_anonymous_name, resolve_unnamed
 
 # The maximum number of unreachable nodes to list in a warning.
 _NAMED_MAX = 10
@@ -58,18 +58,14 @@ def list_volumes(
     answer = client.volumes.list()
     volumes = sorted(
         filter(passes, answer.volumes),
-        key=lambda found: (natural_key(shown_name(found)), natural_key(found.hostname)),
+        key=lambda found: (natural_key(found.name), natural_key(found.hostname)),
     )
     return volumes, _warn_of_missing(answer)
 
 
-def shown_name(volume: api.Volume) -> str:
-    return volume.alias or volume.name
-
-
 def select_volumes(volumes: Sequence[api.Volume], reference: str) -> list[api.Volume]:
-    """Return the volumes with this name or alias, or else the anonymous one that begins so."""
-    exact = [one for one in volumes if reference in (one.name, shown_name(one))]
+    """Return the volumes that a name, SERVICE:/PATH or an anonymous volume's prefix means."""
+    exact = [one for one in volumes if one.name == resolve_unnamed(reference)]
     if exact or len(reference) < PREFIX_MIN:
         return exact
     found = [
@@ -78,23 +74,29 @@ def select_volumes(volumes: Sequence[api.Volume], reference: str) -> list[api.Vo
     return found if len({one.name for one in found}) == 1 else []
 
 
-def list_kept(client: Client) -> tuple[list[api.KeptFolder], list[str]]:
-    """Return the folders that restores and moves have replaced, and warnings as `list_volumes`."""
-    answer = client.volumes.list()
-    kept = sorted(answer.kept, key=lambda one: (natural_key(",".join(one.volumes)), one.kept_at_ns))
-    return kept, _warn_of_missing(answer)
+def find_generation(
+    known: Sequence[api.GenerationView], reference: str, node: str = ""
+) -> api.GenerationView:
+    """Return the only generation whose id begins with `reference`, or raise SwarmError."""
+    on_node = (one for one in known if node in ("", one.hostname, one.node_id))
+    found = [one for one in on_node if reference and one.id.startswith(reference)]
+    if not found:
+        raise NotFoundError(f"Error: no such generation: {reference}")
+    if len(found) > 1:
+        raise SwarmError(f"Several generations begin with {reference}. Add digits, or --node.")
+    return found[0]
 
 
-def remove_kept(client: Client, folder: api.KeptFolder) -> None:
-    """Delete a kept folder. Raise SwarmError unless its node confirms that."""
-    place = api.VolumePlace(name=folder.id, node_id=folder.node_id)
-    removals = client.volumes.remove(api.RemoveVolumesRequest(kept=[place]))
-    if not removals:
+def remove_generation(client: Client, found: api.GenerationView, *, dry_run: bool = False) -> None:
+    """Delete a generation that isn't the current one. Raise SwarmError unless its node confirms."""
+    place = api.VolumePlace(node_id=found.node_id, generation_id=found.id)
+    removals = client.volumes.remove(api.RemoveVolumesRequest(volumes=[place], dry_run=dry_run))
+    if not (removals or dry_run):
         raise SwarmError(
-            f"Node {folder.hostname} hasn't confirmed yet that kept folder {folder.id} is removed. "
-            "Check with `swarmctl volume ls --kept`."
+            f"Node {found.hostname} hasn't confirmed yet that the generation is removed. Check "
+            "with `swarmctl volume generation ls`."
         )
-    if removals[0].refusal:
+    if removals and removals[0].refusal:
         raise SwarmError(f"Error response from daemon: {removals[0].refusal}")
 
 
@@ -194,7 +196,9 @@ def prune_volumes(
 
 
 def _place_of(volume: api.Volume) -> api.VolumePlace:
-    return api.VolumePlace(name=volume.name, node_id=volume.node_id)
+    return api.VolumePlace(
+        name=volume.name, node_id=volume.node_id, generation_id=volume.generation_id
+    )
 
 
 def _remove_definitions(client: Client, volumes: Sequence[api.Volume]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -10,7 +9,6 @@ from typing import NamedTuple
 from swarm import api
 from swarm.client import Client
 from swarm.client.operations import services
-from swarm.client.operations import transfer_previews as previews
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
 from swarm.client.operations.stacks import (
@@ -19,6 +17,7 @@ from swarm.client.operations.stacks import (
     locate_errors,
     resolve_images,
 )
+from swarm.client.operations.transfer_previews import preview_transfers
 from swarm.compose.project import format_notes
 from swarm.compose.stack import Stack
 from swarm.gateways.dashboard import definitions
@@ -26,8 +25,6 @@ from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
 from swarm.model.services.autoscaling import warn_of_ignored_count
-from swarm.model.transfers import name_volumes
-from swarm.model.units import human_duration, truncate_id
 
 
 class Change(NamedTuple):
@@ -163,41 +160,24 @@ def _plan_deployment(client: Client, stack: Stack, warnings: list[str], *, prune
 
 
 def _back_up(client: Client, asked: Json) -> Change:
-    if "stack" in asked:
-        request = api.CreateTransferRequest(stack=asked["stack"])
-    else:
-        request = api.CreateTransferRequest(volume=asked["name"], node=asked["node"])
-    request.kind = api.TRANSFER_KIND_BACKUP
-    parts = client.transfers.create_set(copy_with(request, dry_run=True))
-    copies = (
-        f"Back up {name_volumes(view.transfer.volumes, view.transfer)} on {view.hostname} to "
-        f"{view.target_name}."
-        for view in parts
-    )
-    pauses = previews.describe_services(parts, "are paused for a moment")
-    plan = _describe_in_words(*copies, *pauses, warnings=previews.describe_left_out(parts))
-    return Change(plan, partial(_start_transfer, request))
+    name, node = asked.get("stack") or asked["name"], asked.get("node", "")
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP, name=name, node=node)
+    return _plan_transfers(client, request)
 
 
 def _restore_stack(client: Client, asked: Json) -> Change:
-    stack = asked["stack"]
+    """Plan the restore of the chosen backup, or else that of the stack's lost data."""
+    kind, backup_id = api.TRANSFER_KIND_RESTORE, asked.get("backup", "")
     request = api.CreateTransferRequest(
-        kind=api.TRANSFER_KIND_RESTORE, stack=stack, backup_id=asked.get("backup", "")
+        kind=kind, name=asked["stack"], backup_id=backup_id, only_lost=not backup_id
     )
-    parts = client.transfers.create_set(copy_with(request, dry_run=True))
-    backup = parts[0].transfer.backup
-    # A newer backup may be made while the user reads the plan.
-    request.backup_id = backup.part.set_id
-    age = human_duration(max(0, time.time_ns() - backup.taken_at_ns)).lower()
-    notes = [
-        f"Restore {stack} from backup {truncate_id(request.backup_id)}, taken {age} ago.",
-        "The services won't see what was written since then.",
-        *previews.list_restore_effects(parts),
-        *previews.describe_release(client, request, backup.part.release),
-        *previews.describe_undo(parts),
-    ]
-    plan = _describe_in_words(*notes, warnings=previews.list_restore_warnings(client, parts))
-    return Change(plan, partial(_start_transfer, request))
+    return _plan_transfers(client, request)
+
+
+def _plan_transfers(client: Client, request: api.CreateTransferRequest) -> Change:
+    preview = preview_transfers(client, request)
+    plan = _describe_in_words(*preview.lines, warnings=preview.warnings)
+    return Change(plan, partial(_start_transfer, preview.request))
 
 
 def _start_transfer(request: api.CreateTransferRequest, client: Client) -> None:

@@ -22,12 +22,12 @@ from swarm.client.operations.volumes import list_volumes
 from swarm.gateways.dashboard.changes import Change, plan_change
 from swarm.gateways.dashboard.definitions import read_deployed_specs, write_definition
 from swarm.gateways.dashboard.rows import (
+    backup_row,
     coverage_row,
     image_row,
     list_differences,
     loss_row,
     release_row,
-    stack_backup_row,
     user_row,
     volume_row,
 )
@@ -169,10 +169,10 @@ def _list_volumes(client: Client) -> Json:
     volumes, warnings = list_volumes(client)
     transfers = (view.transfer for view in client.transfers.list())
     kind_by_volume = {
-        f"{name}@{transfer.node_id}": kind_name(transfer)
+        f"{volume.name}@{transfer.node_id}": kind_name(transfer)
         for transfer in transfers
         if not has_ended(transfer)
-        for name in transfer.volumes
+        for volume in transfer.volumes
     }
     rows = list(map(volume_row, volumes))
     return {"volumes": rows, "transfers": kind_by_volume, "warnings": warnings}
@@ -185,9 +185,8 @@ def _sum_up_coverage(client: Client) -> Json:
 
 def _list_backups(call: Call) -> Iterator[Json]:
     """Yield a stack's backups, newest first. This runs restic, so the page must not poll it."""
-    request = api.ListBackupsRequest(stack=call.request["stack"])
-    found = call.client.volumes.list_backups(request).stack_backups
-    yield {"backups": list(map(stack_backup_row, reversed(found)))}
+    found = call.client.backups.list(call.request["stack"]).backups
+    yield {"backups": list(map(backup_row, reversed(found)))}
 
 
 def _list_images(client: Client) -> Json:

@@ -193,17 +193,17 @@ def image_row(image: api.Image) -> Json:
 
 def volume_row(volume: api.Volume) -> Json:
     coverage = volume.coverage
+    owning_stack = volume.owner.name if volume.owner.is_stack else ""
     return {
         "id": f"{volume.name}@{volume.node_id}",
         "name": volume.name,
-        "shortName": volume.alias or short_volume_name(volume.name),
-        "stack": volume.stack or stack_of(volume.labels) or stack_of_name(volume.name),
+        "shortName": short_volume_name(volume.name),
+        "stack": owning_stack or stack_of(volume.labels) or stack_of_name(volume.name),
         "serviceId": volume.labels.get(SERVICE_LABEL, ""),
         "nodeId": volume.node_id,
         "hostname": volume.hostname,
         "bytes": volume.size_bytes if volume.HasField("size_bytes") else None,
         "status": volume.status,
-        "isAbandoned": volume.is_abandoned,
         "isLost": volume.is_lost,
         "backupAt": coverage.last.taken_at_ns // NS_PER_MS,
         "backupBytes": coverage.last.size_bytes,
@@ -219,23 +219,23 @@ def volume_row(volume: api.Volume) -> Json:
 def coverage_row(coverage: Iterable[api.Coverage], *, has_target: bool) -> Json:
     """Sum up the backups of all data that no label leaves out."""
     data = sorted((one for one in coverage if not one.is_excluded), key=lambda one: not one.name)
+    lacking = (short_volume_name(one.name) for one in data if not one.is_recent)
     return {
         "hasData": any(one.name or one.planned_target for one in data),
         "hasTarget": has_target,
         "hasProblem": any(one.problem for one in data),
         "oldestAt": min((one.last.taken_at_ns for one in data), default=0) // NS_PER_MS,
-        "lacking": list(dict.fromkeys(one.alias for one in data if not one.is_recent)),
+        "lacking": list(dict.fromkeys(name or "the cluster's state" for name in lacking)),
     }
 
 
-def stack_backup_row(backup: api.StackBackup) -> Json:
+def backup_row(backup: api.VolumeBackup) -> Json:
     return {
         "id": backup.id,
         "takenAt": backup.taken_at_ns // NS_PER_MS,
         "bytes": backup.size_bytes,
         "volumes": list(backup.volumes),
         "release": backup.release,
-        "isWhole": backup.is_whole,
     }
 
 

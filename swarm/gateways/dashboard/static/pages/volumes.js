@@ -11,7 +11,9 @@ const ACTIVITY_BY_TRANSFER = {
   backup: "being backed up",
   restore: "being restored",
   move: "moving",
-  copy: "being copied",
+  import: "being copied",
+  return: "being replaced",
+  reset: "being emptied",
 };
 
 const COLUMNS = [
@@ -87,7 +89,7 @@ function useVolumes() {
   const mountsByKey = Map.groupBy(mounts, (mount) => mount.key);
   const rows = answer.volumes.map((volume) => {
     const found = [volume, ...(mountsByKey.get(volume.id) ?? []), ...(mountsByKey.get(volume.name) ?? [])];
-    const ids = volume.isAbandoned ? [] : new Set(found.map((one) => one.serviceId));
+    const ids = new Set(found.map((one) => one.serviceId));
     const users = [...ids].map((id) => cluster.services.get(id)).filter(Boolean);
     return { ...volume, users, transfer: answer.transfers[volume.id] };
   });

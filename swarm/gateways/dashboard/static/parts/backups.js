@@ -5,7 +5,7 @@ import { ago, bytes, dateAndTime, listWords } from "../format.js";
 import { html, usePolled } from "../hooks.js";
 import { ask } from "../socket.js";
 import { canChangeStack, isAdmin } from "../store.js";
-import { Badge, Notices, Summary } from "./basics.js";
+import { Notices, Summary } from "./basics.js";
 import { ChangeButton } from "./plan.js";
 import { Table } from "./table.js";
 
@@ -29,7 +29,7 @@ export function ClusterBackups() {
 /** @returns {import("../health.js").Health} */
 function summarizeCoverage({ hasTarget, hasProblem, oldestAt, lacking }) {
   if (!hasTarget)
-    return { level: "busy", text: "Nothing is backed up. Add a target with `swarmctl backup-target add`." };
+    return { level: "busy", text: "Nothing is backed up. Add a target with `swarmctl backup target add`." };
   if (lacking.length)
     return {
       level: hasProblem ? "bad" : "busy",
@@ -46,7 +46,7 @@ export function RestoreOffer({ stack, volumes }) {
   return html`
     <p>
       <${ChangeButton} title="Restore ${stack}" change=${{ kind: "restore", stack }}>Restore the stack<//>${" "}
-      <span class="quiet">All its volumes return to the latest whole backup. You see the plan first.</span>
+      <span class="quiet">Its lost volumes return to their latest backup. You see the plan first.</span>
     </p>
   `;
 }
@@ -78,11 +78,10 @@ const listColumns = (stack) => [
   { title: "Release", width: "9%", cell: ({ release }) => release || "" },
   { title: "Volumes", cell: ({ volumes }) => volumes.join(", ") },
   {
-    title: "State",
-    width: "22%",
-    cell: ({ id, isWhole }) => html`
-      <${Badge} level=${isWhole ? "good" : "busy"}>${isWhole ? "whole" : "incomplete"}<//>${" "}
-      ${canChangeStack(stack) && html`<${ChangeButton} class="small" title="Restore ${stack}" change=${{ kind: "restore", stack, backup: id }}>Restore<//>`}
-    `,
+    title: "Action",
+    width: "12%",
+    cell: ({ id }) =>
+      canChangeStack(stack) &&
+      html`<${ChangeButton} class="small" title="Restore ${stack}" change=${{ kind: "restore", stack, backup: id }}>Restore<//>`,
   },
 ];

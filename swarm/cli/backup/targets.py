@@ -1,4 +1,4 @@
-"""`swarmctl backup-target`: manages the places to which volumes are backed up."""
+"""`swarmctl backup target`: manages the places to which volumes are backed up."""
 
 from __future__ import annotations
 
@@ -13,20 +13,15 @@ from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_warnings
 from swarm.cli.framework.passwords import read_password
-from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, tabulate, time_ago
-from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.create import read_env_files
-from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
 from swarm.cli.service.values import to_map
-from swarm.cli.volume.transfers import format_time, print_transfer_plan
 from swarm.client import Client
 from swarm.client.operations.transfer_previews import advise_on_folders
-from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
-from swarm.model.transfers import NODE_SCHEME, name_volumes
-from swarm.model.units import format_count, human_size, join_names, truncate_id
+from swarm.model.transfers import NODE_SCHEME
+from swarm.model.units import format_count, human_size
 from swarm.model.volumes import is_folder
 
 _COLUMNS = (
@@ -62,10 +57,10 @@ _settings_flags = flags.option_group(
     ),
 )
 
-backup_target = DockerGroup("backup-target", help="Manage where volumes are backed up to")
+target = DockerGroup("target", help="Manage where backups are stored")
 
 
-@backup_target.command(
+@target.command(
     "add",
     help="Add an S3 bucket or a node as a place for backups",
     epilog="LOCATION is s3:https://HOST/BUCKET or node:HOSTNAME. If the cluster has no default "
@@ -98,16 +93,16 @@ def add(
         schedule=schedule or "",
         keep=keep or "",
     )
-    target = session.client.backup_targets.create(request)
-    click.echo(target.name)
-    _print_summary(session.client, target)
+    added = session.client.backup_targets.create(request)
+    click.echo(added.name)
+    _print_summary(session.client, added)
     click.echo(
         "Keep the password outside the cluster. Without it, nobody can restore these backups.",
         err=True,
     )
 
 
-@backup_target.command(
+@target.command(
     "update",
     help="Change the keys, schedule or retention of a target, or make it the default",
     epilog="New keys replace the old ones only if they open the target. A service's labels come "
@@ -143,20 +138,20 @@ def update(
         _print_summary(session.client, answer.backup_target)
 
 
-@backup_target.command("ls", aliases=("list",), help="List backup targets")
+@target.command("ls", aliases=("list",), help="List backup targets")
 @flags.format_option()
 @flags.quiet_option("Only display names")
 @click.pass_obj
 def ls(session: Session, format: str | None, quiet: bool) -> None:
     calls = session.client.backup_targets
     state = next((one for one in calls.list_coverage() if not one.name), api.Coverage())
-    rows = [_to_row(one, state) for one in sorted(calls.list(), key=lambda target: target.name)]
+    rows = [_to_row(one, state) for one in sorted(calls.list(), key=lambda one: one.name)]
     print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
     if state.problem and not (quiet or format):
         print_warnings([state.problem])
 
 
-@backup_target.command(
+@target.command(
     "rm",
     aliases=("remove",),
     help="Remove one or more backup targets",
@@ -169,53 +164,6 @@ def rm(session: Session, references: tuple[str, ...]) -> None:
     act_on_each(references, lambda one: print_warnings(session.client.backup_targets.remove(one)))
 
 
-@backup_target.command(
-    "prune",
-    usage="[OPTIONS] TARGET/SERVICE [SERIES...]",
-    help="Delete the backups of a service's series that have ended",
-    epilog="A series ends when its volume is restored, lost or removed, and its backups then never "
-    "expire. Without SERIES, all ended series are deleted. `swarmctl volume backups --from "
-    "TARGET/SERVICE` lists them.",
-)
-@flags.docker_bool_option("--force", "-f", help="Do not prompt for confirmation")
-@plan_flag
-@click.argument("origin", metavar="TARGET/SERVICE")
-@click.argument("series", metavar="SERIES", nargs=-1)
-@click.pass_obj
-def prune(
-    session: Session, origin: str, series: Sequence[str], force: bool, plan: bool
-) -> int | None:
-    calls = session.client.backup_targets
-    request = api.PruneBackupsRequest(origin=origin, series=series)
-    found = calls.prune(copy_with(request, dry_run=True))
-    if not found:
-        click.echo(f"No series in {origin} has ended.")
-        return EXIT_NOTHING_TO_DO if plan else None
-    ended = list(dict.fromkeys(one.series for one in found))
-    lines = [f"This deletes these backups from {origin}:"]
-    lines += [_describe_series([one for one in found if one.series == key]) for key in ended]
-    if sets := sorted({truncate_id(one.part.set_id) for one in found} - {""}):
-        lines.append(f"These backups of the stack become incomplete: {join_names(sets)}.")
-    if plan:
-        return print_transfer_plan(lines)
-    if force:
-        click.echo("\n".join(lines))
-    else:
-        require_consent("\n".join(lines), "--force")
-    # Another series may have ended while the user was reading.
-    request.series[:] = ended
-    click.echo(f"Deleted {format_count(len(calls.prune(request)), 'backup')}.")
-    return None
-
-
-def _describe_series(backups: Sequence[api.VolumeBackup]) -> str:
-    last = backups[-1]
-    return (
-        f"  series {truncate_id(last.series)}: {format_count(len(backups), 'backup')} of "
-        f"{name_volumes(last.volumes)}, the newest from {format_time(last.taken_at_ns)}"
-    )
-
-
 def _print_summary(client: Client, target: api.BackupTarget) -> None:
     """Say on stderr what the target gets from now on, and what it doesn't."""
     coverage = client.backup_targets.list_coverage()
@@ -226,7 +174,7 @@ def _print_summary(client: Client, target: api.BackupTarget) -> None:
         folders = [one for one in coverage if is_folder(one.name) and not one.planned_target]
         lines += advise_on_folders(one.name for one in folders if not one.is_excluded)
         lines.append(f"To leave a service out, give it the label {BACKUP.label}={NO_BACKUP}.")
-        lines.append("To make the first backup now, run `swarmctl cluster backup`.")
+        lines.append("To make the first backup now, run `swarmctl backup create`.")
     click.echo("\n".join(lines), err=True)
     print_warnings(one.problem for one in planned if one.problem and one not in copied)
 
@@ -242,7 +190,7 @@ def _describe_plan(target: api.BackupTarget) -> str:
         return (
             f"Services with the label {BACKUP.label}={target.name} are backed up to this target "
             f"{when}. To send everything there, run "
-            f"`swarmctl backup-target update --default {target.name}`."
+            f"`swarmctl backup target update --default {target.name}`."
         )
     hostname = target.location.removeprefix(NODE_SCHEME)
     volumes = f"all volumes that aren't on {hostname}" if target.node_id else "all volumes"
@@ -257,8 +205,8 @@ def _tabulate_stacks(client: Client, data: Sequence[api.Coverage]) -> list[str]:
     size_by_place = _measure(client, {(c.name, c.node_id) for c in data if not is_folder(c.name)})
 
     def list_rows() -> Iterator[Sequence[str]]:
-        for owner in sorted({one.stack or one.service_name for one in data}):
-            own = [one for one in data if (one.stack or one.service_name) == owner]
+        for owner in sorted({one.owner.name for one in data}):
+            own = [one for one in data if one.owner.name == owner]
             counts = Counter("folder" if is_folder(one.name) else "volume" for one in own)
             amounts = [format_count(counts[noun], noun) for noun in sorted(counts, reverse=True)]
             sizes = [size_by_place.get((one.name, one.node_id)) for one in own]

@@ -1,0 +1,1 @@
+"""`swarmctl backup`: makes, lists and restores backups, and manages their targets."""

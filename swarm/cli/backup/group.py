@@ -1,0 +1,240 @@
+"""`swarmctl backup`: makes, lists and deletes backups, and copies files out of them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from datetime import datetime
+
+import click
+
+from swarm import api
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import DockerGroup, lazy_group, lazy_verb
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings, try_each
+from swarm.cli.framework.pruning import require_consent
+from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.service.change_flags import plan_flag
+from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
+from swarm.cli.volume import transfers
+from swarm.client import SwarmError
+from swarm.client.copying import copy_from_backup
+from swarm.client.operations.transfer_previews import preview_transfers
+from swarm.model.messages import copy_with
+from swarm.model.stacks.stacks import EMPTY_STACK_NAME
+from swarm.model.transfers import STATE_REPOSITORY, name_volumes
+from swarm.model.units import NS_PER_SECOND, format_count, human_size, truncate_id
+
+_COLUMNS = (
+    Column("ID", "ID", truncate_id),
+    Column("Stack", "STACK"),
+    Column("TakenAt", "TAKEN AT"),
+    Column("TakenSince", "TAKEN"),
+    Column("Size", "SIZE"),
+    Column("Release", "RELEASE"),
+    Column("Node", "NODE"),
+    Column("Volumes", "VOLUMES"),
+    Column("Series", "SERIES", truncate_id),
+    Column("Ended", "ENDED"),
+)
+
+target_flag = click.option(
+    "--target",
+    type=flags.TARGET,
+    default="",
+    help="Use this target (default: that of the stack's backups)",
+)
+
+backup = DockerGroup(
+    "backup",
+    help="Back up and restore your data",
+    lazy=(
+        lazy_verb("restore", "backup.restore:restore"),
+        lazy_group("target", "backup.targets", "Manage where backups are stored"),
+    ),
+)
+
+
+@backup.command(
+    "create",
+    help="Back up a stack now, or everything",
+    epilog="The services are paused for a moment. You can also name a service that has no stack, "
+    "or one of the volumes. Without a name, all data is backed up, and then the cluster's state.",
+)
+@target_flag
+@transfers.transfer_flags
+@click.argument("name", metavar="STACK", required=False)
+@click.pass_obj
+def create(
+    session: Session,
+    name: str | None,
+    target: str,
+    node: str,
+    detach: bool,
+    quiet: bool,
+    plan: bool,
+) -> int | None:
+    client, lines = session.client, list[str]()
+    if name == "":
+        raise CliError(EMPTY_STACK_NAME)
+    if node and not name:
+        raise CliError("--node needs the name of a stack", EXIT_USAGE)
+
+    def back_up(owner: str) -> None:
+        is_state = owner == STATE_REPOSITORY
+        kind = api.TRANSFER_KIND_STATE_BACKUP if is_state else api.TRANSFER_KIND_BACKUP
+        request = api.CreateTransferRequest(kind=kind, name=owner, node=node, target=target)
+        if plan:
+            preview = preview_transfers(client, request)
+            lines.extend(preview.lines)
+            print_warnings(preview.warnings)
+        else:
+            transfers.run_transfers(client, request, detach=detach, quiet=quiet)
+
+    if name:
+        back_up(name)
+    else:
+        coverage = client.backup_targets.list_coverage()
+        owners = {one.owner.name for one in coverage if one.name and one.planned_target}
+        unplanned = (one for one in coverage if one.name and one.owner.name not in owners)
+        print_warnings(dict.fromkeys(one.problem for one in unplanned if one.problem))
+        try:
+            try_each([*sorted(owners), STATE_REPOSITORY], back_up)
+        except SwarmError as error:
+            raise CliError(f"Some backups weren't made.\n{error.message}") from None
+    return transfers.print_transfer_plan(lines) if plan else None
+
+
+@backup.command(
+    "ls",
+    aliases=("list",),
+    help="List the backups of a stack, or the latest backup of each",
+    epilog=f"The name {STATE_REPOSITORY} stands for the cluster's state. A backup expires only "
+    "older backups of its own series. A series that has ended stays until you prune it.",
+)
+@target_flag
+@flags.format_option()
+@flags.no_trunc_option()
+@flags.quiet_option()
+@click.argument("name", metavar="STACK", required=False)
+@click.pass_obj
+def ls(
+    session: Session,
+    name: str | None,
+    target: str,
+    format: str | None,
+    no_trunc: bool,
+    quiet: bool,
+) -> None:
+    if name is None:
+        coverage = session.client.backup_targets.list_coverage()
+        saved = (one for one in coverage if one.last_target and target in ("", one.last_target))
+        latest = {one.last.id: one.last for one in saved}
+        found = sorted(latest.values(), key=lambda one: one.taken_at_ns)
+        problems = dict.fromkeys(one.problem for one in coverage if one.problem)
+        print_warnings(() if quiet or format else problems)
+    else:
+        found = session.client.backups.list(name, target).backups
+    rows = map(_to_row, reversed(found))
+    print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
+
+
+@backup.command(
+    "prune",
+    help="Delete a stack's backups whose series have ended",
+    epilog="A series ends when its data is restored, lost or removed. Its backups then never "
+    "expire. Without SERIES, all ended series are deleted. `swarmctl backup ls STACK` lists them.",
+)
+@flags.docker_bool_option("--force", "-f", help="Do not prompt for confirmation")
+@target_flag
+@plan_flag
+@click.argument("name", metavar="STACK")
+@click.argument("series", metavar="SERIES", nargs=-1)
+@click.pass_obj
+def prune(
+    session: Session, name: str, series: Sequence[str], target: str, force: bool, plan: bool
+) -> int | None:
+    calls = session.client.backups
+    request = api.PruneBackupsRequest(name=name, target=target, series=series)
+    found = calls.prune(copy_with(request, dry_run=True))
+    if not found:
+        click.echo(f"No series of {name} has ended.")
+        return EXIT_NOTHING_TO_DO if plan else None
+    ended = list(dict.fromkeys(one.series for one in found))
+    lines = [f"This deletes these backups of {name}:"]
+    lines += [_describe_series([one for one in found if one.series == key]) for key in ended]
+    if plan:
+        return transfers.print_transfer_plan(lines)
+    if force:
+        click.echo("\n".join(lines))
+    else:
+        require_consent("\n".join(lines), "--force")
+    # Another series may have ended while the user was reading.
+    request.series[:] = ended
+    click.echo(f"Deleted {format_count(len(calls.prune(request)), 'backup')}.")
+    return None
+
+
+@backup.command(
+    "cp",
+    usage="[OPTIONS] STACK:VOLUME/PATH DEST_PATH|-",
+    help="Copy a file or folder out of a backup",
+    epilog="For a file in a node's folder, write STACK:/PATH. Use '-' as the destination to stream "
+    "a tar archive to stdout.",
+)
+@flags.docker_bool_option("--archive", "-a", help="Archive mode (copy all uid/gid information)")
+@click.option(
+    "--backup",
+    "backup_id",
+    type=flags.STRING,
+    default="",
+    help="Read this backup (default: the latest)",
+)
+@target_flag
+@click.argument("source", metavar="STACK:VOLUME/PATH")
+@click.argument("destination", metavar="DEST_PATH")
+@click.pass_obj
+def cp(
+    session: Session,
+    source: str,
+    destination: str,
+    archive: bool,
+    backup_id: str,
+    target: str,
+) -> None:
+    name, _, path = source.partition(":")
+    if not (name and path and destination):
+        raise CliError("Name a source such as shop:uploads/a.png, and a destination.", EXIT_USAGE)
+    request = api.ReadBackupRequest(name=name, target=target, backup_id=backup_id, path=path)
+    if destination == "-":
+        sys.stdout.buffer.writelines(session.client.backups.read(request))
+    else:
+        copy_from_backup(session.client, request, destination, keep_owner=archive)
+
+
+def _describe_series(backups: Sequence[api.VolumeBackup]) -> str:
+    last = backups[-1]
+    return (
+        f"  series {truncate_id(last.series)}: {format_count(len(backups), 'backup')} of "
+        f"{name_volumes(last.volumes)}, the newest from {_format_time(last.taken_at_ns)}"
+    )
+
+
+def _to_row(found: api.VolumeBackup) -> dict[str, object]:
+    return {
+        "ID": found.id,
+        "Stack": found.owner.name or STATE_REPOSITORY,
+        "TakenAt": _format_time(found.taken_at_ns),
+        "TakenSince": time_ago(found.taken_at_ns),
+        "Size": human_size(found.size_bytes, 3) if found.size_bytes else "",
+        "Release": found.release or "",
+        "Node": found.hostname,
+        "Volumes": name_volumes(found.volumes),
+        "Series": found.series,
+        "Ended": found.has_series_ended,
+    }
+
+
+def _format_time(unix_ns: int) -> str:
+    return f"{datetime.fromtimestamp(unix_ns // NS_PER_SECOND).astimezone():%Y-%m-%d %H:%M:%S %Z}"

@@ -1,0 +1,54 @@
+"""Restores all data whose nodes are lost, for `cluster restore --volumes`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from swarm import api
+from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.volume import transfers
+from swarm.client import Client, SwarmError
+from swarm.client.operations.backups import list_lost
+from swarm.client.operations.transfer_previews import preview_transfers
+from swarm.client.operations.transfers import check_succeeded
+from swarm.model.transfers import has_ended
+from swarm.model.volumes import describe_volume
+
+
+def restore_lost(client: Client) -> None:
+    """Return each lost dataset to its latest backup. A failure doesn't stop the other restores."""
+    # An interrupted command may have left restores running. If one fails, it is tried again.
+    restores = (v for v in client.transfers.list() if v.transfer.kind == api.TRANSFER_KIND_RESTORE)
+    running = [view for view in restores if not has_ended(view.transfer)]
+    views = [*transfers.follow_transfers(client, running, quiet=False)]
+    owners = sorted({one.owner.name for one in list_lost(client)})
+    if not (owners or views):
+        click.echo("No volume is on a node that is down or was removed.")
+    errors: list[str] = []
+    for owner in owners:
+        try:
+            views += _restore_owner(client, owner)
+        except SwarmError as error:
+            errors.append(f"{owner}: {error.reason}")
+    if lost := list_lost(client):
+        names = ", ".join(f"{describe_volume(one.name)} of {one.hostname}" for one in lost)
+        advice = (
+            "Try again with `swarmctl backup restore STACK`. If a volume has no backup, "
+            "`swarmctl volume abandon VOLUME` lets its service start without it."
+        )
+        raise CliError("\n".join([f"This data wasn't restored: {names}.", *errors, advice]))
+    print_warnings(errors)  # Their nodes have returned meanwhile.
+    # A service may depend on another one, so none is awaited before all have their data.
+    transfers.show_restart(client, views, quiet=False)
+
+
+def _restore_owner(client: Client, owner: str) -> Sequence[api.TransferView]:
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, name=owner, only_lost=True)
+    preview = preview_transfers(client, request)
+    transfers.confirm_preview(preview, force=True, quiet=False)
+    started = client.transfers.create(preview.request).transfers
+    views = transfers.follow_transfers(client, started, quiet=False)
+    check_succeeded(views)
+    return views

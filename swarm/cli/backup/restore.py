@@ -1,0 +1,110 @@
+"""`swarmctl backup restore`: returns a stack's data to a backup, or starts a copy of the stack."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from swarm import api
+from swarm.cli.backup.group import target_flag
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
+from swarm.cli.framework.session import Session
+from swarm.cli.service.wait import show_stack_progress
+from swarm.cli.volume import transfers
+from swarm.client import Client
+from swarm.client.operations.services import services_of
+from swarm.client.operations.transfer_previews import Preview, preview_transfers
+from swarm.model.messages import copy_with
+
+
+@docker_command(
+    "restore",
+    help="Return a stack's volumes to its latest backup, or to BACKUP",
+    epilog="The services stop only after the download. The data that is replaced is kept as an "
+    "older generation. If its node is down, another node gets the volumes. You can also name a "
+    "service that has no stack, or one of the volumes.",
+)
+@click.option(
+    "--as", "as_name", type=flags.STRING, help="Start a copy of the stack with this name instead"
+)
+@flags.list_option("--volume", "volumes", help="Restore only this volume")
+@click.option(
+    "--to", type=flags.NODE, default="", help="Restore on this node (default: the data's node)"
+)
+@target_flag
+@transfers.force_flag
+@transfers.transfer_flags
+@click.argument("name", metavar="STACK")
+@click.argument("backup_id", metavar="BACKUP", default="")
+@click.pass_obj
+def restore(
+    session: Session,
+    name: str,
+    backup_id: str,
+    as_name: str | None,
+    volumes: Sequence[str],
+    to: str,
+    target: str,
+    force: bool,
+    node: str,
+    detach: bool,
+    quiet: bool,
+    plan: bool,
+) -> int | None:
+    # An unset variable in a script must not turn a copy into a restore of the original.
+    if as_name == "":
+        raise CliError("--as needs the name of a stack", EXIT_USAGE)
+    if as_name and detach:
+        raise CliError("--as can't be used with --detach", EXIT_USAGE)
+    client = session.client
+    request = api.CreateTransferRequest(
+        kind=api.TRANSFER_KIND_RESTORE,
+        name=name,
+        node=node,
+        to_node=to,
+        target=target,
+        backup_id=backup_id,
+        volumes=volumes,
+        as_name=as_name or "",
+    )
+    preview = preview_transfers(client, request)
+    if as_name:
+        preview.warnings.extend(client.stacks.copy(copy_with(_copy_of(preview), dry_run=True)))
+    if plan:
+        return transfers.print_transfer_plan(preview.lines, preview.warnings)
+    transfers.confirm_preview(preview, force=force, quiet=quiet)
+    if as_name:
+        return _start_copy(client, preview, quiet=quiet)
+    transfers.run_transfers(
+        client, preview.request, detach=detach, quiet=quiet, shown_warnings=preview.warnings
+    )
+    for stack in {
+        view.transfer.owner.name for view in preview.views if view.transfer.owner.is_stack
+    }:
+        if not services_of(client, stack):
+            deploy = f"swarmctl stack deploy -c FILE {stack}"
+            click.echo(f"Stack {stack} has no services. Start them on this data with `{deploy}`.")
+    return None
+
+
+def _copy_of(preview: Preview) -> api.CopyStackRequest:
+    backups = (view.transfer.backup for view in preview.views)
+    newest = max(backups, key=lambda one: one.taken_at_ns)
+    return api.CopyStackRequest(
+        stack=newest.owner.name, release=newest.release, as_name=preview.request.as_name
+    )
+
+
+def _start_copy(client: Client, preview: Preview, *, quiet: bool) -> None:
+    """Restore the copy's volumes, and then deploy its services and wait for them."""
+    started, name = client.transfers.create(preview.request).transfers, preview.request.as_name
+    for view in transfers.finish_or_cancel(client, started, quiet=quiet):
+        click.echo(transfers.describe_result(view))
+    warnings = client.stacks.copy(_copy_of(preview))
+    print_warnings(text for text in warnings if text not in preview.warnings)
+    services = sorted(view.service.name for view in services_of(client, name))
+    show_stack_progress(client, name, services, quiet=quiet)
+    click.echo(f"Stack {name} runs. To delete it, run `swarmctl compose -p {name} down --volumes`.")
