@@ -67,9 +67,9 @@ def deploy_shop(cluster: Cluster, scratch: Path) -> Path:
     compose.write_text(compose.read_text().replace(volume, volume + rule))
     (scratch / "password").write_text("only for these pictures")
     password = f"--password-file={scratch / 'password'}"
-    cluster.do("backup-target", "add", password, "offsite", "node:manager-3")
+    cluster.do("backup", "target", "add", password, "offsite", "node:manager-3")
     cluster.do("stack", "deploy", "--detach=false", "-c", str(compose), "shop")
-    cluster.do("cluster", "backup")
+    cluster.do("backup", "create")
     cluster.do("service", "run", "shop_report")
     return shop
 

@@ -136,6 +136,9 @@ def ls(
         print_warnings(() if quiet or format else problems)
     else:
         found = session.client.backups.list(name, target).backups
+        coverage = () if found else session.client.backup_targets.list_coverage()
+        if not (found or any(name in (one.name, _name_of(one.owner)) for one in coverage)):
+            raise CliError(f"{name} has no backups. Name a stack that is or was backed up.")
     rows = map(_to_row, reversed(found))
     print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
 
@@ -221,10 +224,14 @@ def _describe_series(backups: Sequence[api.VolumeBackup]) -> str:
     )
 
 
+def _name_of(owner: api.DatasetOwner) -> str:
+    return owner.name or STATE_REPOSITORY
+
+
 def _to_row(found: api.VolumeBackup) -> dict[str, object]:
     return {
         "ID": found.id,
-        "Stack": found.owner.name or STATE_REPOSITORY,
+        "Stack": _name_of(found.owner),
         "TakenAt": _format_time(found.taken_at_ns),
         "TakenSince": time_ago(found.taken_at_ns),
         "Size": human_size(found.size_bytes, 3) if found.size_bytes else "",

@@ -18,6 +18,7 @@ from swarm.client import Client
 from swarm.client.operations.services import services_of
 from swarm.client.operations.transfer_previews import Preview, preview_transfers
 from swarm.model.messages import copy_with
+from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 
 
 @docker_command(
@@ -54,6 +55,8 @@ def restore(
     quiet: bool,
     plan: bool,
 ) -> int | None:
+    if not name:
+        raise CliError(EMPTY_STACK_NAME)
     # An unset variable in a script must not turn a copy into a restore of the original.
     if as_name == "":
         raise CliError("--as needs the name of a stack", EXIT_USAGE)

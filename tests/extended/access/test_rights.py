@@ -133,7 +133,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             made.do("network", "create", name)
         made.do("stack", "deploy", "--detach", "-c", f"{folder}/compose.yml", "bank")
         made.do(
-            "backup-target",
+            "backup",
+            "target",
             "add",
             "--password-file",
             f"{folder}/password",
@@ -367,11 +368,16 @@ def test_deployer_runs_the_shop_and_its_backups(
     deployer.run(line)
     assert read_title(cluster.address("manager-1"))
     assert "Image shop-web:latest is up to date" in deployer.run(line)
-    deployer.run("volume backup shop_data")
-    assert len(deployer.run("volume backups -q shop_data").split()) == 1
-    deployer.run("volume restore --force shop_data")
-    for line in ("backup bank_data", "restore -f --as shop_copy --from offsite/bank_db shop_data"):
-        assert "User ci may not" in deployer.run(f"volume {line}", 1)
+    deployer.run("backup create shop_data")
+    assert len(deployer.run("backup ls -q shop_data").split()) == 1
+    deployer.run("backup restore --force shop_data")
+    for line in (
+        "create bank_data",
+        "restore --as shop bank",
+        "restore --as bank2 shop",
+        "cp bank:data -",
+    ):
+        assert "User ci may not" in deployer.run(f"backup {line}", 1)
     cluster.do("volume", "create", "bank_spare")
     deployer.run("run --rm --name shop_once --network none -v shop_spare:/v base sleep 0")
     until(lambda: "shop_spare" in deployer.run("volume ls --filter dangling=true"))

@@ -18,11 +18,10 @@ services:
   db:
     <<: *keeper
     volumes: ["rows:/data"]
-    deploy: {placement: {constraints: [node.hostname==worker-1]}}
+    deploy: {placement: {constraints: [node.labels.blog==yes]}}
   web:
     <<: *keeper
     volumes: ["uploads:/data"]
-    deploy: {placement: {constraints: [node.labels.web==yes]}}
 volumes: {rows: , uploads: }
 """
 
@@ -42,17 +41,17 @@ def wait_for_both(cluster, text):
 
 def test_stack_is_backed_up_and_restored(clusters, open_dashboard, tmp_path):
     cluster = clusters.up(1, 2, "oci", detects_failures=True)
-    cluster.do("node", "update", "--label-add", "web=yes", "worker-2")
+    cluster.do("node", "update", "--label-add", "blog=yes", "worker-2")
     (tmp_path / "blog.yaml").write_text(BLOG)
     cluster.do("stack", "deploy", "--detach=false", "-c", str(tmp_path / "blog.yaml"), "blog")
-    cluster.do("node", "update", "--label-add", "web=yes", "worker-1")
+    cluster.do("node", "update", "--label-add", "blog=yes", "worker-1")
     write_both(cluster, "old")
     (tmp_path / "password").write_text("only for this test")
     with open_dashboard(cluster.environment()) as page:
         backups, dialog = page.get_by_role("region", name="Backups"), page.get_by_role("dialog")
         expect(backups).to_contain_text("Nothing is backed up.")
         password = f"--password-file={tmp_path / 'password'}"
-        cluster.do("backup-target", "add", password, "--schedule=manual", "spare", "node:manager-1")
+        cluster.do("backup", "target", "add", password, "--schedule=manual", "spare", "node:manager-1")
         expect(backups).to_contain_text("backup of blog_rows, blog_uploads and the cluster's state")
 
         page.goto("/stacks/blog")
@@ -62,16 +61,16 @@ def test_stack_is_backed_up_and_restored(clusters, open_dashboard, tmp_path):
         expect(page.get_by_role("group", name="Volumes").get_by_text("to spare")).to_have_count(2)
         write_both(cluster, "new")
         press(page, "List the backups")
-        expect(backups.get_by_role("row").last).to_contain_text("whole")
+        expect(backups.get_by_role("row").last).to_contain_text("blog_rows, blog_uploads")
         page.screenshot(path=tmp_path / "stack.png", full_page=True)
         press(page, "Restore")
-        expect(dialog).to_contain_text("This replaces the present data of blog_rows")
+        expect(dialog).to_contain_text("The present data stays on worker-2")
         page.screenshot(path=tmp_path / "restore.png")
         wait_for_both(cluster, "new")
         press(page, "Do it")
         wait_for_both(cluster, "old")
 
-        cluster.do("cluster", "backup")
+        cluster.do("backup", "create")
         page.goto("/")
         expect(backups).to_contain_text("All data was last backed up")
         page.screenshot(path=tmp_path / "overview.png")
@@ -93,7 +92,7 @@ def test_stack_is_backed_up_and_restored(clusters, open_dashboard, tmp_path):
         expect(page.get_by_role("banner")).to_contain_text("ann")
         page.goto("/stacks/blog")
         press(page, "List the backups")
-        expect(backups.get_by_role("row").last).to_contain_text("whole")
+        expect(backups.get_by_role("row").last).to_contain_text("blog_rows, blog_uploads")
         expect(backups.get_by_role("button")).to_have_text(["Read again"])
 
     with open_dashboard(cluster.environment(), "--read-only") as page:

@@ -50,9 +50,9 @@ def test_nodes_need_only_the_documented_ports() -> None:
 
         password = lab.outside.path("/run/password")
         password.write_text("a password for the backups")
-        lab.swarmctl(f"backup-target add --password-file {password} spare node:n2")
+        lab.swarmctl(f"backup target add --password-file {password} spare node:n2")
         lab.swarmctl("service update --label-add swarm.backup=spare db")
-        lab.swarmctl("volume backup data")
+        lab.swarmctl("backup create data")
         assert list(second.machine.state.glob("node/worker/backups/spare/db/snapshots/*"))
 
         def shows_stats() -> bool:

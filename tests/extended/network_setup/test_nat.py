@@ -102,6 +102,6 @@ def check_cluster(lab: Lab) -> None:
     lab.swarmctl("network doctor")
     password = lab.outside.path("/run/password")
     password.write_text("a password for the backups")
-    lab.swarmctl(f"backup-target add --password-file {password} spare node:n1")
+    lab.swarmctl(f"backup target add --password-file {password} spare node:n1")
     lab.swarmctl("service update --label-add swarm.backup=spare web")
-    lab.swarmctl("volume backup data")
+    lab.swarmctl("backup create data")

@@ -124,7 +124,7 @@ def check_backup_and_drill(database: Database) -> None:
     with database.losing_nothing("Second deployment and backup"):
         lab.swarmctl(DEPLOY)
         lab.swarmctl(target_command(lab, "spare", "node:n4"))
-        lab.swarmctl("stack backup postgres")
+        lab.swarmctl("backup create postgres")
     assert database.find_primary() == primary
     assert "accepted" in lab.swarmctl(f"drill --lose {primary.node.name}")
 

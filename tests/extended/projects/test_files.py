@@ -175,21 +175,23 @@ def test_data_survives_backup_move_and_a_stale_laptop(shop: Checkout):
     shop.deploy()
     home = find_volume(lab, "shop_data").hostname
     spare, new_home = (node.name for node in lab.nodes if node.name != home)
-    shop.run(f"backup-target add --password-file password spare node:{spare}")
-    shop.run("stack backup shop")
+    shop.run(f"backup target add --password-file password spare node:{spare}")
+    shop.run("backup create shop")
     shop.query("INSERT INTO t VALUES (2)")
     shop.run(f"volume move --to {new_home} shop_data")
     shop.write({"data/stale": "from the laptop"})
     assert "Changes in these paths aren't sent" in shop.deploy()
     assert shop.count_rows() == 2
-    shop.run("stack restore --as copy shop")
+    shop.run("backup restore --as copy shop")
     shop.remove()
     shop.deploy()
     assert shop.count_rows() == 2
     assert "Keeping volume shop_data" in shop.run("compose -p shop down --volumes")
 
+    count = "exec copy_db.1 psql -h /tmp -U shop -Atc 'SELECT count(*) FROM t'"
+    assert shop.run(count) == "1\n"
     shop.run("stack deploy --detach=false -c compose.yaml copy")
-    assert shop.run("exec copy_db.1 psql -h /tmp -U shop -Atc 'SELECT count(*) FROM t'") == "1\n"
+    assert shop.run(count) == "1\n"
 
 
 def test_folder_of_an_absolute_path_stays_until_it_is_copied(shop: Checkout):

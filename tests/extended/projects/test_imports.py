@@ -58,7 +58,7 @@ def test_failed_write_names_the_import_that_is_backed_up(tmp_path: Path, monkeyp
         assert "pass --import ./conf." in refusal_of(lab, f"{deploy} shop")
         lab.swarmctl(f"{deploy} --import conf shop")
         lab.swarmctl(target_command(lab, "offsite", s3.location))
-        assert "shop_photos" in lab.swarmctl("stack backup shop")
-        assert "shop_photos" in lab.swarmctl("stack restore --force shop")
+        assert "shop_photos" in lab.swarmctl("backup create shop")
+        assert "shop_photos" in lab.swarmctl("backup restore --force shop")
         lab.swarmctl("cp album:/photos copy")
         assert Path("copy").read_text() == "photos"

@@ -35,14 +35,14 @@ def test_restore_brings_back_a_volume(manager: Machine, node: Machine, other: Ma
     # Kept machines still have the targets of earlier runs.
     name = node.run("echo db$$")
     manager.run(f"""echo a-long-password >password
-        swarmctl backup-target add --password-file password {name} node:{other.name}""")
+        swarmctl backup target add --password-file password {name} node:{other.name}""")
     labels = f"--label swarm.backup={name} --label swarm.snapshot.max-pause=1m"
     manager.create_service(name, node, f"{labels} -p 8080:8000 --mount src={name},dst=/www/data")
     manager.run(f"""swarmctl exec {name} sh -c 'echo before >/www/data/row'
-        swarmctl volume backup {name}
+        swarmctl backup create {name}
         swarmctl exec {name} sh -c 'echo after >/www/data/row'""")
     node.await_page(8080, "after", "data/row")
-    manager.run(f"swarmctl volume restore --force {name}")
+    manager.run(f"swarmctl backup restore --force {name}")
     node.await_page(8080, "before", "data/row")
 
 

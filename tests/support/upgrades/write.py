@@ -81,15 +81,14 @@ swarmctl swarm ca --rotate
 swarmctl node update --label-add zone=east n2
 swarmctl load -i image.tar
 swarmctl volume create --label team=shop uploads
-swarmctl backup-target add --password-file passphrase --schedule manual spare node:n2
+swarmctl backup target add --password-file passphrase --schedule manual spare node:n2
 echo json://localhost:9 | swarmctl notify add ops
 swarmctl user create anna --role deployer --stack shop --publish 8080 --host-access \\
   --expiry {_LIFETIME} >token
 RELEASE=1 swarmctl stack deploy -c compose.yaml --detach=false shop
 RELEASE=2 swarmctl stack deploy -c compose.yaml --detach=false shop
 swarmctl exec shop_db.1 sh -c 'echo three books >/data/orders'
-swarmctl volume backup --to spare shop_data
-swarmctl stack backup shop
+swarmctl backup create shop
 swarmctl swarm unlock-key --quiet >unlock-key
 swarmctl cluster backup --password-file passphrase swarm.backup
 swarmctl config create after-backup motd

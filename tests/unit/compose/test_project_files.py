@@ -196,7 +196,7 @@ def test_absolute_path_that_the_cluster_knows_is_accepted(project: Project):
     stack = project.stack
     assert [*refuse_own_paths(stack, disk, ClusterData())]
     assert not [*refuse_own_paths(stack, disk, ClusterData(services=stack.services))]
-    assert not [*refuse_own_paths(stack, disk, ClusterData(folders=[api.VolumeRecord(name=path)]))]
+    assert not [*refuse_own_paths(stack, disk, ClusterData(hostname_by_folder={path: "n1"}))]
     stack.services[0].task.placement.constraints.append("node.hostname==n1")
     assert not [*refuse_own_paths(stack, disk, ClusterData())]
 
@@ -296,13 +296,13 @@ def test_bind_mount_of_an_unselected_writer_stays(project: Project):
 
 
 def test_recorded_folder_stays_until_it_is_copied(project: Project):
-    record = api.VolumeRecord(name=f"{project.folder}/data", hostname="n2")
-    project.cluster = ClusterData(folders=[record])
-    copy = f"volume create --from n2:{record.name} shop_data"
-    assert project.resolve("./data:/data") == [f"/data = {record.name}"]
+    path = f"{project.folder}/data"
+    project.cluster = ClusterData(hostname_by_folder={path: "n2"})
+    copy = f"volume create --from n2:{path} shop_data"
+    assert project.resolve("./data:/data") == [f"/data = {path}"]
     assert copy in project.notes
     assert copy in project.refuse("./data:/data", imports="data")
-    project.cluster = ClusterData(folders=[record], volumes=[api.Volume(name="shop_data")])
+    project.cluster = project.cluster._replace(volumes=[api.Volume(name="shop_data")])
     assert project.resolve("./data:/data") == ["/data = shop_data"]
 
 

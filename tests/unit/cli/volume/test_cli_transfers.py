@@ -1,26 +1,35 @@
-"""Tests for `swarmctl volume backup`, `restore` and `move`, and for drains that move volumes."""
+"""Tests for the commands that start and await transfers, and for drains that move volumes."""
 
 import io
 import time
 from types import SimpleNamespace
 
+import grpc
 import pytest
 
 from swarm import api
 from swarm.cli.output.progress import ProgressDisplay
 
 BACKUP = api.VolumeBackup(id="ab" * 32, taken_at_ns=time.time_ns() - 3 * 3600 * 10**9)
+REPLACEMENTS = {
+    "backup restore": api.TRANSFER_KIND_RESTORE,
+    "volume generation use": api.TRANSFER_KIND_RETURN,
+    "volume abandon": api.TRANSFER_KIND_RESET,
+}
 DRAIN = ("node", "update", "--availability", "drain", "--move-volumes", "beta")
 
 
-def view_of(kind, *, replaced=(), services=(), **fields) -> api.TransferView:
-    fields = {"id": "t1", "volumes": ["data"], "repository": "db", "node_id": "w1", **fields}
+def view_of(kind, *, volumes=("data",), services=(), writers=(), **fields) -> api.TransferView:
+    fields = {"id": "t1", "owner": {"name": "db"}, "node_id": "w1", **fields}
+    fields["volumes"] = [{"name": name} for name in volumes]
+    if "ended_at_ns" in fields:
+        fields["phase"] = api.TRANSFER_PHASE_DONE
     return api.TransferView(
         transfer=api.Transfer(kind=kind, backup=BACKUP, **fields),
         hostname="beta",
         to_hostname="alpha",
         target_name="offsite",
-        replaced=replaced,
+        writers=writers,
         services=services,
     )
 
@@ -35,7 +44,7 @@ class Script:
 
     def create(self, request, _context):
         self.created.append(request)
-        return api.CreateTransferResponse(transfer=self.listings[0][0], parts=self.listings[0])
+        return api.CreateTransferResponse(transfers=self.listings[0])
 
     def list(self, _request, _context):
         views = self.listings.pop(0) if len(self.listings) > 1 else self.listings[0]
@@ -64,19 +73,19 @@ def test_backup_shows_its_progress_and_its_result(script, manager, swarmctl):
     )
     done = view_of(api.TRANSFER_KIND_BACKUP, ended_at_ns=1, paused_ns=12_300_000, warning="Old.")
     script.listings = [[running], [running], [done]]
-    shown = swarmctl("volume", "backup", "data")
+    shown = swarmctl("backup", "create", "data")
     assert (shown.code, shown.err) == (0, "warning: Old.\n")
     assert shown.out.splitlines() == [
-        "backup of data: uploading, 1MB of 1GB",
-        "Backed up data to offsite/db as abababababab. The pause took 13ms.",
+        "backup of service db: uploading, 1MB of 1GB",
+        "Backed up data of service db to offsite as abababababab. The pause took 13ms.",
     ]
 
 
 @pytest.mark.parametrize(
     ("fields", "error"),
     [
-        ({"error": "The disk is full."}, "The move of data failed: The disk is full.\n"),
-        ({"cancelled": True}, "The move of data was cancelled.\n"),
+        ({"error": "The disk is full."}, "The move of service db failed: The disk is full.\n"),
+        ({"cancelled": True, "error": "Cancelled."}, "The move of service db was cancelled.\n"),
     ],
 )
 def test_unfinished_move_fails_the_command(script, manager, swarmctl, fields, error):
@@ -93,27 +102,60 @@ def test_interrupt_cancels_nothing_and_says_how_to(script, manager, swarmctl, mo
     script.listings = [[view_of(api.TRANSFER_KIND_MOVE)]]
     shown = swarmctl("volume", "move", "data")
     assert (shown.code, script.cancelled) == (130, [])
-    assert "`swarmctl volume move --cancel --node beta data`" in shown.out
+    assert "`swarmctl volume cancel db`" in shown.out
 
 
-@pytest.mark.parametrize("verb", ["backup", "restore", "move"])
-def test_plan_makes_only_a_dry_run(script, manager, swarmctl, verb):
-    script.listings = [[view_of(api.TRANSFER_KIND_MOVE, services=["db"], replaced=["data"])]]
-    shown = swarmctl("volume", verb, "--plan", "data")
+@pytest.mark.parametrize("command", ["backup create", *REPLACEMENTS, "volume move"])
+def test_plan_makes_only_a_dry_run(script, manager, swarmctl, command):
+    script.listings = [[view_of(api.TRANSFER_KIND_MOVE, services=["db"])]]
+    shown = swarmctl(*command.split(), "--plan", "data")
     assert (shown.code, [request.dry_run for request in script.created]) == (2, [True])
     assert shown.out.endswith(": db\nNothing was changed.\n")
 
 
+@pytest.mark.parametrize("command", REPLACEMENTS)
 @pytest.mark.parametrize(
-    ("replaced", "flags", "code"), [(["data"], [], 1), (["data"], ["-f"], 0), ([], [], 0)]
+    ("present", "flags", "code"), [("g", [], 1), ("g", ["-f"], 0), ("", [], 0)]
 )
-def test_restore_asks_only_if_it_replaces_data(script, manager, swarmctl, replaced, flags, code):
-    script.listings = [[view_of(api.TRANSFER_KIND_RESTORE, replaced=replaced, ended_at_ns=1)]]
-    shown = swarmctl("volume", "restore", *flags, "data")
-    assert shown.code == code
-    assert "backup abababababab of offsite/db, taken 3 hours ago" in shown.out + shown.err
-    started = [request.backup_id for request in script.created if not request.dry_run]
-    assert started == ([] if code else [BACKUP.id])
+def test_command_asks_only_if_it_replaces_data(
+    script, manager, swarmctl, command, present, flags, code
+):
+    view = view_of(REPLACEMENTS[command], generation_id=present, sources=["old"], ended_at_ns=1)
+    script.listings = [[view]]
+    shown = swarmctl(*command.split(), *flags, "data")
+    started = [request.kind for request in script.created if not request.dry_run]
+    assert (shown.code, started) == (code, [] if code else [REPLACEMENTS[command]])
+    assert ("`swarmctl volume generation use g`" in shown.out) == bool(flags)
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_silent_node_is_replaced_only_if_it_was_shown(script, manager, swarmctl, is_silent):
+    fields = {"generation_id": "g", "replaces_silent": is_silent, "ended_at_ns": 1}
+    script.listings = [[view_of(api.TRANSFER_KIND_RESTORE, **fields)]]
+    shown = swarmctl("backup", "restore", "--force", "db")
+    assert script.created[-1].replace_silent == is_silent
+    assert ("Switch beta off first" in shown.err) == is_silent
+
+
+@pytest.mark.parametrize(
+    ("command", "code"), [("backup restore --force", 1), ("volume move", 0), ("backup create", 0)]
+)
+def test_only_replaced_data_waits_for_the_stacks_jobs(
+    script, manager, cluster, swarmctl, monkeypatch, command, code
+):
+    monkeypatch.setattr("swarm.cli.service.change_flags._SCRIPT_TIMEOUT_S", 0.3)
+    labels = {"com.docker.stack.namespace": "app"}
+    needs = [{"service_name": "migrate", "condition": api.DEPENDENCY_CONDITION_COMPLETED}]
+    for name, more in (("db", {}), ("web", {"depends_on": needs})):
+        annotations = {"name": name, "labels": labels}
+        cluster.create(api.ServiceSpec(annotations=annotations, replicated={"replicas": 1}, **more))
+    job, annotations = {"total_completions": 1}, {"name": "migrate", "labels": labels}
+    cluster.create(api.ServiceSpec(annotations=annotations, replicated_job=job))
+    kind = getattr(api, "TRANSFER_KIND_" + ("MOVE" if "move" in command else "BACKUP"))
+    view = view_of(REPLACEMENTS["backup restore"] if code else kind, services=["db"], ended_at_ns=1)
+    script.listings = [[view]]
+    shown = swarmctl(*command.split(), "app")
+    assert (shown.code, "Service migrate is not ready" in shown.err) == (code, bool(code))
 
 
 def test_move_fails_if_its_service_does_not_run(script, manager, cluster, swarmctl, monkeypatch):
@@ -124,23 +166,30 @@ def test_move_fails_if_its_service_does_not_run(script, manager, cluster, swarmc
     cluster.create(spec)
     script.listings = [[view_of(api.TRANSFER_KIND_MOVE, ended_at_ns=1, services=["db", "gone"])]]
     shown = swarmctl("volume", "move", "data")
-    assert (shown.code, shown.out) == (1, "Moved data from beta to alpha.\n")
+    assert (shown.code, shown.out) == (1, "Moved data of service db from beta to alpha.\n")
     assert "Service db is not ready" in shown.err
 
 
-def test_cancel_takes_only_the_named_running_transfer(script, manager, swarmctl):
+@pytest.mark.parametrize(
+    ("name", "cancelled"),
+    [("db", ["backup", "move"]), ("a", ["move"]), ("web:/x", ["other"]), ("dat", [])],
+)
+def test_cancel_takes_only_the_named_running_transfers(script, manager, swarmctl, name, cancelled):
     script.listings = [
         [
             view_of(api.TRANSFER_KIND_MOVE, id="ended", ended_at_ns=1),
             view_of(api.TRANSFER_KIND_BACKUP, id="backup"),
-            view_of(api.TRANSFER_KIND_MOVE, id="other", volumes=["data2"]),
-            view_of(api.TRANSFER_KIND_MOVE, id="wanted", volumes=["a", "data"]),
+            view_of(api.TRANSFER_KIND_MOVE, id="move", volumes=["a", "data"]),
+            view_of(
+                api.TRANSFER_KIND_RESTORE,
+                id="other",
+                owner={"name": "copy"},
+                repository="db",
+                volumes=["web.x"],
+            ),
         ]
     ]
-    assert swarmctl("volume", "move", "--cancel", "data").code == 0
-    assert swarmctl("volume", "move", "--cancel", "--node", "alpha", "data").code == 1
-    assert swarmctl("volume", "restore", "--cancel", "data").code == 1
-    assert script.cancelled == ["wanted"]
+    assert (swarmctl("volume", "cancel", name).code, script.cancelled) == (not cancelled, cancelled)
 
 
 def test_drain_ignores_a_move_that_failed_earlier(script, manager, swarmctl, cluster):
@@ -148,7 +197,10 @@ def test_drain_ignores_a_move_that_failed_earlier(script, manager, swarmctl, clu
     new = view_of(api.TRANSFER_KIND_MOVE, by_drain=True, ended_at_ns=2)
     script.listings = [[old], [old, new]]
     shown = swarmctl(*DRAIN)
-    assert shown.out == "beta\nMoved data from beta to alpha.\nverify: Node beta is empty\n"
+    assert (
+        shown.out
+        == "beta\nMoved data of service db from beta to alpha.\nverify: Node beta is empty\n"
+    )
     assert cluster.nodes["w1"].node.spec.drain.move_volumes
 
 
@@ -158,7 +210,7 @@ def test_drain_waits_for_volumes_and_fails_with_a_move(script, manager, swarmctl
     script.listings = [[], [], [], [failed]]
     shown = swarmctl(*DRAIN)
     assert (shown.code, shown.out) == (1, "beta\nvolumes left: data\n")
-    assert shown.err.startswith("The move of data failed: Full.\nThe drain continues.")
+    assert shown.err.startswith("The move of service db failed: Full.\nThe drain continues.")
 
 
 def test_target_gets_its_secrets_from_files(manager_class, monkeypatch, request, tmp_path):
@@ -174,7 +226,7 @@ def test_target_gets_its_secrets_from_files(manager_class, monkeypatch, request,
     swarmctl = request.getfixturevalue("swarmctl")
     (tmp_path / "password").write_text("two words\n")
     (tmp_path / "keys").write_text("# S3\nAWS_ACCESS_KEY_ID=a=b\n")
-    words = ("backup-target", "add", "offsite", "node:beta", "--env-file", f"{tmp_path}/keys")
+    words = ("backup", "target", "add", "offsite", "node:beta", "--env-file", f"{tmp_path}/keys")
     assert "Give it with --password-file" in swarmctl(*words).err
     shown = swarmctl(*words, "--password-file", f"{tmp_path}/password")
     assert (shown.out, asked) == ("offsite\n", [("two words", {"AWS_ACCESS_KEY_ID": "a=b"})])
@@ -195,7 +247,7 @@ COPY = ("volume", "create", "--from", "data", "new")
 
 
 def copy_view(**fields) -> api.TransferView:
-    return view_of(api.TRANSFER_KIND_COPY, volumes=["data", "new"], services=["db"], **fields)
+    return view_of(api.TRANSFER_KIND_IMPORT, volumes=["new"], writers=["db"], **fields)
 
 
 def test_copy_in_a_script_names_the_stopped_services(script, manager, swarmctl):
@@ -218,8 +270,30 @@ def test_interrupt_cancels_a_copy(script, manager, swarmctl, monkeypatch):
     def interrupt(*_arguments):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("swarm.cli.volume.create_from.show_transfer", interrupt)
+    monkeypatch.setattr("swarm.cli.volume.transfers.show_transfer", interrupt)
     script.listings = [[copy_view()], [copy_view(ended_at_ns=1, cancelled=True)]]
     shown = swarmctl(*COPY)
-    assert (shown.code, shown.err) == (1, "The copy of data to new was cancelled.\n")
+    assert (shown.code, shown.err) == (1, "The import of new was cancelled.\n")
     assert script.cancelled == ["t1"]
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_archive_is_sent_once_its_import_is_ready(
+    script, manager_class, request, monkeypatch, is_refused
+):
+    received = []
+
+    def receive(_self, messages, context):
+        received.extend((one.transfer_id, one.data, len(script.listings)) for one in messages)
+        if is_refused:
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, "This is no tar archive.")
+        return api.SendArchiveResponse()
+
+    monkeypatch.setattr(manager_class, "SendArchive", receive)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"tar")))
+    request.getfixturevalue("manager")
+    phases = (api.TRANSFER_PHASE_WAITING, api.TRANSFER_PHASE_COPYING)
+    script.listings = [*([copy_view(phase=one)] for one in phases), [copy_view(ended_at_ns=1)]]
+    shown = request.getfixturevalue("swarmctl")(*COPY[:3], "-", "--node", "beta", "new")
+    assert (received, script.created[-1].to_node) == ([("t1", b"", 1), ("", b"tar", 1)], "beta")
+    assert (shown.code, script.cancelled) == ((1, ["t1"]) if is_refused else (0, []))

@@ -162,69 +162,95 @@ def test_prune_rejects_the_until_filter(removed, manager, swarmctl):
 
 
 @pytest.fixture
-def removed_kept(manager_class, monkeypatch):
-    """Serve a volume whose last backup failed and a kept folder, and record the removals."""
+def removed_generations(manager_class, monkeypatch):
+    """Serve a volume whose last backup failed and three generations, and record the removals."""
     last = api.VolumeBackup(id="a", taken_at_ns=time.time_ns() - 9 * 3600 * 10**9)
     coverage = api.Coverage(
         planned_target="offsite", last_target="offsite", last=last, problem="S3 is full."
     )
     place = {"node_id": "m1", "hostname": "alpha"}
-    answer = api.ListVolumesResponse(
-        volumes=[api.Volume(name="data", coverage=coverage, **place)],
-        kept=[api.KeptFolder(id="k1", volumes=["data"], kept_at_ns=last.taken_at_ns, **place)],
-    )
+    answer = api.ListVolumesResponse(volumes=[api.Volume(name="data", coverage=coverage, **place)])
+    same = {"owner": {"name": "db"}, "volumes": ["data"]}
+    generations = [
+        api.GenerationView(id="g1", size_bytes=2000, **same, **place),
+        api.GenerationView(id="g1", node_id="w1", hostname="beta", **same),
+        api.GenerationView(id="g2", state=api.GENERATION_STATE_CURRENT, **same, **place),
+    ]
     asked = []
 
     def remove(_self, request, _context):
-        asked.append((list(request.volumes), [(one.name, one.node_id) for one in request.kept]))
-        return api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name="k1", node_id="m1")])
+        (place,) = request.volumes
+        if place.generation_id == "g2":
+            return api.RemoveVolumesResponse(removals=[{"refusal": "It is current."}])
+        asked.extend([] if request.dry_run else [(place.name, place.generation_id, place.node_id)])
+        is_confirmed = not request.dry_run and place.node_id == "m1"
+        return api.RemoveVolumesResponse(removals=[{}] * is_confirmed)
 
+    listed = api.ListGenerationsResponse(generations=generations)
     monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: answer)
+    monkeypatch.setattr(manager_class, "ListGenerations", lambda *_: listed)
     monkeypatch.setattr(manager_class, "RemoveVolumes", remove)
     return asked
 
 
-def test_failed_backup_is_shown_with_its_reason(removed_kept, manager, swarmctl):
+def test_failed_backup_is_shown_with_its_reason(removed_generations, manager, swarmctl):
     shown = swarmctl("volume", "ls")
     assert "offsite, 9 hours ago (see the warning)" in shown.out
     assert shown.err == "warning: S3 is full.\n"
     assert swarmctl("volume", "inspect", "-f", "{{.Backup.Error}}", "data").out == "S3 is full.\n"
 
 
-def test_kept_folder_is_removed_only_with_consent(removed_kept, manager, swarmctl):
-    assert swarmctl("volume", "ls", "--kept", "-q").out == "k1\n"
-    refused = swarmctl("volume", "rm", "--kept", "k1")
-    assert "the data that volume data had on alpha until 9 hours ago" in refused.err
-    assert swarmctl("volume", "rm", "--kept", "--plan", "-f", "k1").code == 2
-    assert swarmctl("volume", "rm", "--kept", "data").code == 1
-    assert removed_kept == []
-    assert swarmctl("volume", "rm", "--kept", "-f", "k1").code == 0
-    assert removed_kept == [([], [("k1", "m1")])]
+def test_generations_are_listed_with_state_and_size(removed_generations, manager, swarmctl):
+    shown = swarmctl("volume", "generation", "ls", "--format", "{{.ID}} {{.State}} {{.Size}}")
+    assert shown.out == "g1 older 2kB\ng1 older \ng2 current \n"
+
+
+@pytest.mark.parametrize(
+    ("words", "error", "nodes"),
+    [
+        ("--node alpha g1", "deletes a generation of service db (data) on alpha", []),
+        ("-f g1", "Several generations begin with g1", []),
+        ("-f g3", "no such generation", []),
+        ("g2", "It is current.", []),
+        ("-f --node beta g1", "hasn't confirmed", ["w1"]),
+        ("-f --node alpha g1", "", ["m1"]),
+    ],
+)
+def test_generation_is_removed_only_with_consent(
+    removed_generations, manager, swarmctl, words, error, nodes
+):
+    shown = swarmctl("volume", "generation", "rm", *words.split())
+    assert (shown.code, error in shown.err) == (bool(error), True)
+    assert removed_generations == [("", "g1", node) for node in nodes]
+
+
+def test_abandon_for_a_service_starts_no_transfer(manager_class, monkeypatch, request):
+    asked = []
+
+    def leave(_self, message, _context):
+        asked.append((message.service, message.names))
+        return api.LeaveVolumesResponse()
+
+    monkeypatch.setattr(manager_class, "LeaveVolumes", leave)
+    request.getfixturevalue("manager")
+    swarmctl, words = request.getfixturevalue("swarmctl"), ("volume", "abandon", "--service", "db")
+    assert (swarmctl(*words, "--plan", "data").code, asked) == (125, [])
+    assert (swarmctl(*words, "data").code, asked) == (0, [("db", ["data"])])
 
 
 @pytest.fixture
 def lost(manager_class, monkeypatch):
     """Serve a volume whose node was removed."""
     volume = api.Volume(name="data", node_id="w1", hostname="gone", is_lost=True, node_removed=True)
-    view = api.TransferView(hostname="gone", replaced=["data"], services=["db"], node_down=True)
     removal = api.VolumeRemoval(name="data", node_id="w1")
     methods = {
         "ListVolumes": lambda *_: api.ListVolumesResponse(volumes=[volume]),
-        "ListCoverage": lambda *_: api.ListCoverageResponse(),
-        "CreateTransfer": lambda *_: api.CreateTransferResponse(transfer=view),
         "RemoveVolumes": lambda _self, request, _context: api.RemoveVolumesResponse(
             removals=[] if request.dry_run else [removal]
         ),
     }
     for name, method in methods.items():
         monkeypatch.setattr(manager_class, name, method)
-
-
-@pytest.mark.parametrize("word", ["data", "--lost"])
-def test_restore_says_to_switch_a_lost_node_off(lost, manager, swarmctl, word):
-    refusal = swarmctl("volume", "restore", word).err
-    assert "Switch gone off first" in refusal
-    assert "services stop" not in refusal
 
 
 def test_rm_says_that_a_removed_node_keeps_the_data(lost, manager, swarmctl):

@@ -37,7 +37,7 @@ def test_ports_match_by_range_and_protocol() -> None:
         passes("container", container, expose=["x"])
 
 
-def test_anonymous_volume_is_found_by_name_and_by_alias() -> None:
-    volume = api.Volume(name="3f2a" * 16, alias="db:/data")
-    found = [passes("volume", volume, name=[text]) for text in ("3f2a", "db:", "web")]
-    assert found == [True, True, False]
+def test_stack_label_skips_the_datasets_external_volumes() -> None:
+    owner, label = api.DatasetOwner(name="shop", is_stack=True), ["com.docker.stack.namespace=shop"]
+    volumes = [api.Volume(name=name, owner=owner) for name in ("shop_copy", "external")]
+    assert [passes("volume", one, label=label) for one in volumes] == [True, False]

@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.gateways.dashboard.rows import coverage_row
 
-STATE = api.Coverage(alias="the cluster's state")
+STATE = api.Coverage()
 
 
 def test_oldest_backup_counts_and_excluded_data_does_not():
@@ -17,7 +17,7 @@ def test_oldest_backup_counts_and_excluded_data_does_not():
 
 
 def test_volumes_are_named_before_the_state():
-    row = coverage_row([STATE, api.Coverage(name="db", alias="db")], has_target=True)
+    row = coverage_row([STATE, api.Coverage(name="db")], has_target=True)
     assert row["lacking"] == ["db", "the cluster's state"]
 
 
