@@ -60,7 +60,7 @@ refuse_older_state() {
     state_dir=$(sed -n "s/^ *state[-_]dir *= *[\"']\([^\"']*\).*/\1/p" "$root/etc/swarm/swarmd.toml" 2>/dev/null || true)
     state_dir=$root${state_dir:-/var/lib/swarm}
     [ -e "$state_dir/lock" ] || [ -e "$state_dir/node.json" ] || return 0
-    [ -e "$state_dir/format-1" ] || fail "$state_dir has the state of an older release, which this version can't read. \
+    [ -e "$state_dir/format-2" ] || fail "$state_dir has the state of an older release, which this version can't read. \
 Nothing was changed. To bring its volumes over, see docs/how-to/from-an-older-release.md."
 }
 

@@ -9,15 +9,16 @@ from typing import Any, TypeVar
 # Yield to the event loop after this many rows (a few ms), so that Raft's heartbeats aren't late.
 _ROWS_PER_TURN = 500
 _Row = TypeVar("_Row")
+_Result = TypeVar("_Result")
 
 log = logging.getLogger(__name__)
 
 
 class Background:
     def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def spawn(self, work: Coroutine[Any, Any, _Result]) -> "asyncio.Task[_Result]":
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._done)
@@ -30,7 +31,7 @@ class Background:
     async def wait(self) -> None:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _done(self, task: "asyncio.Task[None]") -> None:
+    def _done(self, task: "asyncio.Task[Any]") -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             log.error("%s", task.exception(), exc_info=task.exception())

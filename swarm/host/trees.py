@@ -35,6 +35,11 @@ def tree_bytes(folder: Path, *, count_links: bool = False) -> int:
 
 def file_sizes(folder: Path, *, count_links: bool = False) -> Iterator[int]:
     """Yield the sizes that `tree_bytes` adds up, for a caller who may give up on a large tree."""
+    return (size_bytes for size_bytes, _ in file_stats(folder, count_links=count_links))
+
+
+def file_stats(folder: Path, *, count_links: bool = False) -> Iterator[tuple[int, os.stat_result]]:
+    """Yield the disk usage and the metadata of each file that `tree_bytes` counts."""
     try:
         device = folder.stat().st_dev
     except OSError:
@@ -54,4 +59,4 @@ def file_sizes(folder: Path, *, count_links: bool = False) -> Iterator[int]:
                         if found.st_ino in linked_inodes:
                             continue
                         linked_inodes.add(found.st_ino)
-                    yield found.st_blocks * BLOCK_BYTES
+                    yield found.st_blocks * BLOCK_BYTES, found

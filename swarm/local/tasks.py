@@ -12,13 +12,21 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from swarm.host.trees import remove_tree
 from swarm.local.record import LocalNode
 from swarm.model.nodes.runtimes import DRIVERS
 from swarm.worker.builds.sandbox import list_sandboxes, remove_sandbox
 from swarm.worker.network.router import remove_router
-from swarm.worker.runtime.driver import Identity, Runtime, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.driver import (
+    Identity,
+    Runtime,
+    RuntimeConfig,
+    RuntimeFailed,
+    RuntimeRefused,
+)
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.select import driver_class
+from swarm.worker.volumes.store import STORE_FOLDER
 
 
 def cut_power(node: LocalNode, docker_host: str) -> None:
@@ -60,17 +68,24 @@ def purge_all(places: Mapping[Path, Identity | None], docker_host: str) -> list[
     Return an error message for each removal that failed.
     """
 
-    async def purge(runtime: Runtime) -> str:
+    async def purge(runtime: Runtime, generations: Path) -> str:
         try:
+            await asyncio.to_thread(remove_tree, generations)
+            if runtime.capabilities.has_engine and await asyncio.to_thread(generations.exists):
+                await runtime.volumes.delete_folder(generations)
             await runtime.purge()
-        except RuntimeFailed as error:
+        except (RuntimeFailed, RuntimeRefused, OSError) as error:
             return str(error)
         finally:
             await runtime.close()
         return ""
 
-    runtimes = (each for place in places.items() for each in _used_runtimes(*place, docker_host))
-    return [problem for runtime in runtimes if (problem := asyncio.run(purge(runtime)))]
+    return [
+        problem
+        for folder, identity in places.items()
+        for runtime in _used_runtimes(folder, identity, docker_host)
+        if (problem := asyncio.run(purge(runtime, folder.with_name(STORE_FOLDER))))
+    ]
 
 
 def _remove_router(identity: Identity | None) -> list[str]:

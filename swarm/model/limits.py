@@ -321,6 +321,8 @@ SNAPSHOT_COMMAND_S_MAX = 3600
 # An agent gives up on a silent backup target within a minute. But restic may need this long on a
 # busy machine, or to delete backups.
 REPOSITORY_WORK_S_MAX = 3600.0
+# A transfer's step fails after this long without progress, so that it frees its dataset.
+STEP_STALL_S = 120.0
 # Only the newest backups of a repository are listed, so that the list fits into one message.
 LISTED_BACKUPS_MAX = 5_000
 # The output of ps(1) includes command lines, and a container can have gigabytes of them.

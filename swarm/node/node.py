@@ -423,13 +423,11 @@ class Node:
     def _start_agent(self) -> None:
         config, state = self.identity.config, self.identity.state
         addresses = self.identity.resolve_addresses()
-        volume_key = self.identity.folder.load_volume_key(state.node_id)
         settings: dict[str, Any] = {
             "state_dir": str(self.identity.folder.worker),
             "bundle": self.identity.bundle.to_texts(),
             "cluster_id": state.cluster_id,
             "node_id": state.node_id,
-            "volume_key": volume_key.SerializeToString().hex(),
             "managers": self._managers_for_agent(),
             "hostname": config.hostname,
             "version": VERSION,

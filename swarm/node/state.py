@@ -3,15 +3,12 @@
 The file has no secrets. Keys are in certificates/, and the Raft log is in raft/.
 """
 
-import hashlib
 import json
-import secrets
 import shutil
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
-from swarm import api
 from swarm.host.disk import write_durably
 from swarm.host.trees import remove_tree
 from swarm.images.former import leave_cluster
@@ -42,7 +39,8 @@ class StateFolder:
         self.folder = folder
         self.raft = folder / "raft"
         self.worker = folder / "worker"
-        # The oci runtime keeps its named volumes in this folder.
+        self.generations = self.worker / "generations"
+        # The oci runtime keeps the volumes that are in no dataset in this folder.
         self.volumes = self.worker / "runtime" / "oci" / "volumes"
         # The repositories of a "node:" backup target are in this folder.
         self.backups = self.worker / "backups"
@@ -51,8 +49,6 @@ class StateFolder:
         self.downloads = folder / "downloads"
         self.lock = KeyLock(folder)
         self._path = folder / "node.json"
-        # Like the volumes, this file is kept when the node leaves its cluster.
-        self._volume_key = folder / "volume-key.json"
         # node.json is renamed to this path while the cluster's files are being deleted.
         self._forgotten = folder / "node.json.forgotten"
 
@@ -95,20 +91,6 @@ class StateFolder:
         self.save(state)
         return state
 
-    def load_volume_key(self, node_id: str) -> api.VolumeKey:
-        """Return the proof that this machine has its former node's volumes (docs/design/data.md).
-
-        Each new node id gets a new key, because the previous key is revealed to the managers.
-        """
-        try:
-            owner, key, former = json.loads(self._volume_key.read_text())
-        except (OSError, ValueError, TypeError):
-            owner = key = former = ""
-        if owner != node_id:
-            key, former = secrets.token_hex(16), key
-            write_durably(self._volume_key, json.dumps([node_id, key, former]).encode())
-        return api.VolumeKey(digest=hashlib.sha256(key.encode()).digest(), former=former.encode())
-
     def forget_raft(self) -> None:
         """Delete the Raft log, its encryption key and this node's Raft id."""
         known = self.load()
@@ -131,13 +113,14 @@ class StateFolder:
         for link in filter(Path.is_symlink, self.backups.glob("*")):
             link.unlink()
         # Other files go first, because the images' index needs room on the disk.
-        _remove_except([self.volumes, self.backups, self.images], self.worker)
+        data = [self.generations, self.volumes, self.backups]
+        _remove_except([*data, self.images], self.worker)
         try:
             has_images = leave_cluster(Layout(self.images))
         except (OSError, *MALFORMED) as error:
             has_images = isinstance(error, OSError)  # `init` and `join` try again.
         if not has_images:
-            _remove_except([self.volumes, self.backups], self.worker)
+            _remove_except(data, self.worker)
         self.lock.remove_lock()
         self._forgotten.unlink(missing_ok=True)
 

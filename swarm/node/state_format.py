@@ -1,7 +1,7 @@
 """Keep swarmd away from a state folder that it can't read.
 
 The name of the file `format-N` says which layout the folder has. It is the first file that swarmd
-creates, and older releases created none. deploy/install.sh makes the same check.
+creates, and the oldest releases created none. deploy/install.sh makes the same check.
 """
 
 from pathlib import Path
@@ -10,16 +10,17 @@ from swarm.host.disk import write_durably
 from swarm.model.cluster.features import OLDER_RELEASE_ADVICE
 from swarm.node.errors import StateFormatError
 
-_FILE = "format-1"  # The file is empty, so that swarmd can start on a full disk.
+_FILE = "format-2"  # The file is empty, so that swarmd can start on a full disk.
 # Every swarmd creates the first of these files when it starts, and the second in a cluster.
-_SIGNS_OF_USE = ("lock", "node.json")
+# The third names the format that had no generations.
+_SIGNS_OF_USE = ("lock", "node.json", "format-1")
 
 
 def check_format(folder: Path) -> None:
     """Raise StateFormatError unless the folder is unused or has our format. This only reads."""
     if (folder / _FILE).exists():
         return
-    if other := next(folder.glob("format-[0-9]"), None):
+    if other := next(folder.glob("format-[3-9]"), None):
         raise StateFormatError(
             f"{other} names an unknown format, so nothing was changed. If a newer swarmd has "
             "written it, install that version again."

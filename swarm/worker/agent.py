@@ -11,7 +11,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
@@ -32,12 +32,18 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.node import NodeNetwork
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.network.router import Router
-from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
+from swarm.worker.runtime.driver import (
+    PathsDeclared,
+    Runtime,
+    RuntimeFailed,
+    RuntimeRefused,
+    TaskRun,
+)
 from swarm.worker.runtime.mounts import (
     check_bind_sources,
-    check_required,
+    describe_data,
+    is_on_local_disk,
     local_folders,
-    writable_volumes,
 )
 from swarm.worker.session import ManagerStreams, OpenChannel
 from swarm.worker.vitals import Vitals
@@ -89,6 +95,7 @@ class AgentDependencies:
     build_networks: BuildNetworks | None = None
     localhost_lock: str = ""
     docker_socket: TaskDockerSocket | None = None
+    # Without this, the agent runs no task that has a volume in a generation.
     steps: Steps | None = None
     trust_managers: Callable[[frozenset[str]], None] = lambda _node_ids: None
 
@@ -226,7 +233,7 @@ class Agent:
                     self._notify(effect)
                 elif isinstance(effect, effects.NetworkEffect):
                     self._network.perform_effect(effect)
-                elif isinstance(effect, effects.StepEffect):
+                elif isinstance(effect, effects.DataEffect):
                     if self._steps is not None:
                         self._steps.perform_effect(effect)
                 else:
@@ -287,17 +294,15 @@ class Agent:
 
     async def _list_volumes(self) -> None:
         try:
-            found = await self._runtime.volumes.on_disk()
+            found = await self._runtime.volumes.list_outside()
         except Exception as error:
             self.deliver(events.VolumesListFailed(error_text(error)))
         else:
-            self.deliver(events.VolumesListed(found))
+            self.deliver(events.VolumesListed(list(found)))
 
     async def _prepare_task(self, effect: effects.Prepare) -> None:
         run = effect.run
         try:
-            if run.required_volumes:
-                check_required(run, await self._runtime.volumes.on_disk(run.required_volumes))
             has_paths = creatable_sources(run.container.mounts)
             found = await asyncio.to_thread(check_bind_sources, run) if has_paths else ()
             folders = writable_sources(run.container.mounts, api.MOUNT_TYPE_BIND)
@@ -305,12 +310,15 @@ class Agent:
                 run = await self._images.provide_image(run)
             if self._docker_socket is not None:
                 run = self._docker_socket.provide_socket(run)
+            if self._steps is not None:
+                run = await self._steps.inventory.provide_folders(run)
             async with self._preparing:
                 with CONTAINER_ACTIONS["create"].measure():
                     targets = await self._runtime.prepare(run)
-            volumes = await self._runtime.volumes.on_disk(targets) if targets else ()
-            data = writable_volumes(run, volumes)
+            data, targets = describe_data(run, targets, await self._list_local(run, targets))
             data += await asyncio.to_thread(local_folders, folders) if folders else ()
+        except PathsDeclared as declared:
+            self.deliver(events.PathsDeclared(run.task_id, declared.paths))
         except Exception as error:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
             text = error_text(error)
@@ -318,7 +326,18 @@ class Agent:
             cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
             self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
-            self.deliver(events.Prepared(run.task_id, volumes, data, targets, found))
+            self.deliver(events.Prepared(run.task_id, data, targets, found))
+
+    async def _list_local(self, run: TaskRun, names: Iterable[str]) -> list[str]:
+        """Return those of the runtime's own volumes that are on the node's disk."""
+        local: list[str] = []
+        for name in set(names) - {volume.name for volume in run.volumes}:
+            volume = await self._runtime.volumes.inspect(name)
+            if volume.driver == "local" and await asyncio.to_thread(
+                is_on_local_disk, volume.options
+            ):
+                local.append(name)
+        return local
 
     async def _repair_image(self, run: TaskRun, error: RuntimeRefused) -> bool:
         """Evict the task's image if it is damaged, and return True if a retry may succeed."""
@@ -338,7 +357,12 @@ class Agent:
 
     async def _find_outside_writers(self, task_id: str, names: Sequence[str]) -> None:
         try:
-            found = await self._runtime.volumes.find_outside_writers(names)
+            if self._steps is not None and (machine := self._core.tasks.get(task_id)):
+                found = await self._steps.inventory.find_outside_writers(
+                    names, machine.task.volumes
+                )
+            else:
+                found = await self._runtime.volumes.find_outside_writers(names)
         except Exception as error:
             self.deliver(events.OutsideWritersFound(task_id, {}, error_text(error)))
         else:

@@ -20,7 +20,7 @@ from swarm.worker.images.engine import image_engine
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.probe import PROBE_REFERENCE
 from swarm.worker.runtime.driver import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
-from swarm.worker.volumes.folders import Folders
+from swarm.worker.volumes.inventory import Inventory
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ class DiskSpace:
         state_dir: Path,
         runtime: Runtime,
         images: NodeImages,
-        folders: Folders,
+        inventory: Inventory,
         tasks: Mapping[str, TaskStateMachine],
         deliver: Callable[[events.Event], None],
     ) -> None:
@@ -50,7 +50,7 @@ class DiskSpace:
         self._runtime = runtime
         self._engine = image_engine(runtime)
         self._images = images
-        self._folders = folders
+        self._inventory = inventory
         self._machine_by_id = tasks
         self._deliver = deliver
         self._measuring: asyncio.Task[api.NodeDiskUsage] | None = None
@@ -78,15 +78,18 @@ class DiskSpace:
             spaces = await runtime.measure_tasks([machine.id for machine in machines])
             parts = [await self._images.store.measure_blobs(), storage.parts_by_image]
             cache_bytes = storage.build_cache_bytes + await self._images.builder.measure_folder()
-            images, volumes = await self._list_images(), await runtime.volumes.list()
-            kept, disks = await self._folders.measure_kept(), await self._read_disks()
+            images, volumes = await self._list_images(), await self._inventory.list_volumes()
+            bytes_by_volume, older = await asyncio.to_thread(self._inventory.measure_space)
+            disks = await self._read_disks()
         except (RuntimeFailed, RuntimeRefused, OSError) as error:
             return api.NodeDiskUsage(error=str(error))
         items = [
             *disk_items.image_items(images, parts, machines),
             *disk_items.container_items(machines, spaces),
-            *disk_items.volume_items(volumes, storage.bytes_by_volume, machines),
-            *kept,
+            *disk_items.volume_items(
+                volumes, {**storage.bytes_by_volume, **bytes_by_volume}, machines
+            ),
+            *older,
         ]
         if cache_bytes:
             items.append(api.DiskItem(kind=api.DISK_ITEM_KIND_BUILD_CACHE, size_bytes=cache_bytes))

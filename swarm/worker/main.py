@@ -27,8 +27,6 @@ if __name__ == "__main__":
     # Garbage collection during imports only slows down startup. `main` turns it back on.
     gc.disable()
 
-import time
-from contextlib import suppress
 
 from swarm import api
 from swarm.host.background import Background
@@ -79,14 +77,14 @@ from swarm.worker.runtime.select import (
     remember_runtime,
 )
 from swarm.worker.usage import UsageRecorder
-from swarm.worker.volumes.folders import Folders
+from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
+from swarm.worker.volumes.store import STORE_FOLDER, Store
 
 log = logging.getLogger(__name__)
 
 _PR_SET_PDEATHSIG = 1
-_KEPT_CHECK_S = 60.0  # A reminder must end soon after its folder is deleted.
 # Lift gRPC's message size limit, because the list of endpoints exceeds it in large clusters.
 CHANNEL_OPTIONS = (("grpc.max_receive_message_length", -1),)
 # Maximum number of tasks that can wait for their images at the same time.
@@ -130,8 +128,6 @@ class Config:
     memory_bytes: int = 0
     generic_resources: list[str] = field(default_factory=list[str])
     allowed: list[str] = field(default_factory=list[str])
-    # A serialized VolumeKey, in hexadecimal.
-    volume_key: str = field(default="", repr=False)
     clean_disk_above: int = 100
     insecure_registries: list[str] = field(default_factory=list[str])
     localhost_lock: str = ""
@@ -212,7 +208,6 @@ class Process:
         self._images: NodeImages | None = None
         self._server_address = ""
         self._identity = Identity(config.cluster_id, config.node_id, config.is_local)
-        self._old_kept_bytes = 0
         self._router: Router | None = None
         self._path_without_router = api.DataPath()
         self._is_leaving = False
@@ -278,9 +273,8 @@ class Process:
         self._choice = choice
         reason = _runtime_reason(config.runtime, choice)
         self._events.write_event(event="runtime", name=runtime.name, reason=reason)
-        folders = Folders(runtime, self._identity, state.parent)
-        await folders.finish_installs()
-        volumes = await runtime.volumes.on_disk()
+        store = Store(state / STORE_FOLDER, self._identity, runtime.volumes)
+        outside = await runtime.volumes.list_outside()
         core = AgentCore(
             config.node_id, random.Random(), AgentConfig(parallel_prepares=IMAGES_AWAITED)
         )
@@ -295,10 +289,11 @@ class Process:
         )
         images.managers = lambda: core.managers
         images.insecure.entries = config.insecure_registries
-        disk = DiskSpace(state, runtime, images, folders, core.tasks, self._deliver_event)
-        sizes = VolumeSizes(runtime.volumes)
+        inventory = Inventory(store, runtime.volumes, core, state.parent)
+        disk = DiskSpace(state, runtime, images, inventory, core.tasks, self._deliver_event)
+        sizes = VolumeSizes(inventory.list_volumes)
         usage = UsageRecorder(state, runtime, sizes, core.tasks)
-        steps = self._create_steps(runtime, folders, images)
+        steps = self._create_steps(runtime, inventory, images)
         rescan = partial(self._deliver_event, events.VolumesRemoved())
         guard = Guard(config.cluster_id, lambda: self._bundle)
         services: list[Service] = [
@@ -308,7 +303,7 @@ class Process:
             ImagePeer(runtime, images.store, guard),
             TaskNode(runtime),
             UsageNode(usage),
-            VolumeNode(runtime, steps, sizes, rescan, guard),
+            VolumeNode(steps, sizes, rescan, guard),
         ]
         if self._router:
             request_repair = partial(self._deliver_event, events.RouterDisturbed())
@@ -341,18 +336,19 @@ class Process:
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
-        description.volumes.extend(volumes)
+        description.outside_volumes.extend(sorted(outside))
         description.routes.extend(sorted(self._router.machine_routes) if self._router else ())
         background = Background()
         control = LocalControl(  # pyright: ignore[reportAbstractUsage]
             core.tasks,
             core.network.list_networks,
             runtime,
+            inventory.list_volumes,
             lambda: api.Node(id=config.node_id, description=self._describe_node()),
         )
         background.spawn(disk.watch(lambda: self._config.clean_disk_above))
         background.spawn(usage.run())
-        background.spawn(self._watch_kept(folders))
+        store.start()
         background.spawn(control.serve(state))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics
@@ -369,6 +365,7 @@ class Process:
                     address=config.advertise_host,
                     grpc_ports=(config.node_port, port),
                     boot=_identify_boot(),
+                    generations=store.list_generations(),
                 )
             )
             agent.watch_conditions()
@@ -381,10 +378,10 @@ class Process:
             await agent.close()
             await images.close()
 
-    def _create_steps(self, runtime: Runtime, folders: Folders, images: NodeImages) -> Steps:
+    def _create_steps(self, runtime: Runtime, inventory: Inventory, images: NodeImages) -> Steps:
         dependencies = StepDependencies(
             runtime=runtime,
-            folders=folders,
+            inventory=inventory,
             # This folder is kept when the node leaves its cluster (see `node.state`).
             backups=Path(self._config.state_dir) / "backups",
             node_id=self._config.node_id,
@@ -395,15 +392,6 @@ class Process:
             own_host=self._config.own_host,
         )
         return Steps(dependencies)
-
-    async def _watch_kept(self, folders: Folders) -> None:
-        while True:
-            with suppress(RuntimeFailed, OSError):
-                size_bytes = await folders.measure_old_kept(time.time_ns())
-                if size_bytes != self._old_kept_bytes:
-                    self._old_kept_bytes = size_bytes
-                    self._report_description()
-            await asyncio.sleep(_KEPT_CHECK_S)
 
     def _report_description(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))
@@ -416,7 +404,6 @@ class Process:
         assert self._choice is not None
         description = describe(self._config, self._choice)
         description.root_ids.extend(self._bundle.root_ids)
-        description.old_kept_bytes = self._old_kept_bytes
         if self._images is not None:
             description.images.address = self._server_address
             description.images.digests.extend(self._images.store.newest_digests())
@@ -498,7 +485,6 @@ def describe(config: Config, choice: Choice) -> api.NodeDescription:
     return api.NodeDescription(
         hostname=config.hostname,
         platform=describe_platform(),
-        volume_key=api.VolumeKey.FromString(bytes.fromhex(config.volume_key)),
         resources=describe_resources(
             config.cpus, config.memory_bytes, parse_generic_resources(config.generic_resources)
         ),

@@ -5,10 +5,8 @@ A pipe connects a program on one node to rsync or sftp-server on another node
 (docs/design/data.md).
 """
 
-from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from google.protobuf.internal import containers as _containers
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -22,34 +20,28 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class RsyncPipe(_message.Message):
-    """Write to the staging folders of a move."""
+    """Write to the generation that a move builds."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     TRANSFER_ID_FIELD_NUMBER: _builtins.int
     IN_PLACE_FIELD_NUMBER: _builtins.int
-    FINGERPRINTS_FIELD_NUMBER: _builtins.int
     IS_LAST_FIELD_NUMBER: _builtins.int
     transfer_id: _builtins.str
     in_place: _builtins.bool
     """If true, rsync rewrites existing files in place. Otherwise it mirrors the folders."""
     is_last: _builtins.bool
     """The receiver's step must have the same value. It may still run the previous phase's step."""
-    @_builtins.property
-    def fingerprints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """They identify the sender's folders. The receiver refuses if it has the very same folders."""
-
     def __init__(
         self,
         *,
         transfer_id: _builtins.str = ...,
         in_place: _builtins.bool = ...,
-        fingerprints: _abc.Iterable[_builtins.str] | None = ...,
         is_last: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fingerprints", b"fingerprints", "in_place", b"in_place", "is_last", b"is_last", "transfer_id", b"transfer_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_place", b"in_place", "is_last", b"is_last", "transfer_id", b"transfer_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

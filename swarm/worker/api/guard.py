@@ -58,10 +58,13 @@ _RULE_BY_METHOD: Final = {
     "/swarm.api.v1.NetworkNode/Examine": _ANY_MANAGER,
     "/swarm.api.v1.TaskNode/Measure": _ANY_MANAGER,
     "/swarm.api.v1.UsageNode/Report": _ANY_MANAGER,
+    "/swarm.api.v1.VolumeNode/DumpBackup": _OWN_MANAGER,
     "/swarm.api.v1.VolumeNode/List": _ANY_MANAGER,
+    "/swarm.api.v1.VolumeNode/Measure": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/Progress": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/ReadRepository": _OWN_MANAGER,
     "/swarm.api.v1.VolumeNode/Remove": _ANY_MANAGER,
+    "/swarm.api.v1.VolumeNode/WriteArchive": _ANY_MANAGER,
     "/swarm.api.v1.VolumePeer/Pipe": _ANY_NODE,  # The node's steps say who may open a pipe.
 }
 _ROLES_BY_METHOD: Final = {method: rule.roles for method, rule in _RULE_BY_METHOD.items()}

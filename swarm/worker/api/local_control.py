@@ -9,7 +9,7 @@ runtime, so they need no manager. Only swarmd calls these methods. See docs/desi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NoReturn, cast
@@ -45,11 +45,13 @@ class LocalControl(ControlServicer):
         tasks: Mapping[str, TaskStateMachine],
         list_networks: Callable[[], list[api.Network]],
         runtime: Runtime,
+        list_volumes: Callable[[], Awaitable[list[api.Volume]]],
         describe_node: Callable[[], api.Node],
     ) -> None:
         self._machine_by_id = tasks
         self._list_networks = list_networks
         self._runtime = runtime
+        self._list_volumes = list_volumes
         self._describe_node = describe_node
 
     async def serve(self, folder: Path) -> None:
@@ -135,7 +137,7 @@ class LocalControl(ControlServicer):
         self, request: api.ListVolumesRequest, context: Context
     ) -> api.ListVolumesResponse:
         async with _report_runtime_errors(context):
-            answer = api.ListVolumesResponse(volumes=await self._runtime.volumes.list())
+            answer = api.ListVolumesResponse(volumes=await self._list_volumes())
         for volume in answer.volumes:
             volume.dangling = not volume.in_use
         return answer

@@ -1,7 +1,8 @@
 """The gRPC services through which managers and peers reach this node's volumes."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 
 import grpc.aio
 
@@ -9,9 +10,8 @@ from swarm import api
 from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer, add_VolumePeerServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer, add_VolumeNodeServicer_to_server
 from swarm.host.disk import FatalDiskError
-from swarm.host.uninterrupted import uninterrupted
 from swarm.worker.api.guard import Context, Guard
-from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import Steps
@@ -22,14 +22,13 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
 
     def __init__(
         self,
-        runtime: Runtime,
         steps: Steps,
         sizes: VolumeSizes,
         rescan: Callable[[], None],
         guard: Guard,
     ) -> None:
         self._steps = steps
-        self._runtime = runtime
+        self._inventory = steps.inventory
         self._sizes = sizes
         self._rescan = rescan
         self._guard = guard
@@ -43,25 +42,33 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     ) -> api.NodeVolumesResponse:
         # A user may deploy right after `volume ls`, and the scheduler needs the same list.
         self._rescan()
-        volumes = await self._runtime.volumes.list()
+        volumes = await self._inventory.list_volumes()
         self._sizes.fill_sizes(volumes)
-        return api.NodeVolumesResponse(volumes=volumes, kept=await self._steps.folders.list_kept())
+        return api.NodeVolumesResponse(volumes=volumes)
+
+    async def Measure(  # type: ignore[override]
+        self, request: api.NodeGenerationsRequest, context: Context
+    ) -> api.NodeGenerationsResponse:
+        views = map(self._inventory.measure_generation, request.ids)
+        return api.NodeGenerationsResponse(generations=await asyncio.to_thread(list, views))
 
     async def Remove(  # type: ignore[override]
         self, request: api.RemoveNodeVolumesRequest, context: Context
     ) -> api.RemoveNodeVolumesResponse:
-        volumes, folders = self._runtime.volumes, self._steps.folders
         try:
-            removals = await asyncio.gather(
-                *(_try_removal(name, volumes.remove(name)) for name in request.names),
-                *(
-                    _try_removal(key, uninterrupted(folders.remove_kept(key)))
-                    for key in request.kept_ids
-                ),
-            )
+            removals = await asyncio.gather(*map(self._try_removal, request.volumes))
         finally:  # Notify the agent of removed volumes even if the gRPC call timed out.
             self._rescan()
         return api.RemoveNodeVolumesResponse(removals=removals)
+
+    async def _try_removal(self, place: api.VolumePlace) -> api.VolumeRemoval:
+        removal = api.VolumeRemoval(name=place.name, generation_id=place.generation_id)
+        try:
+            if (freed_bytes := await self._inventory.remove(place)) is not None:
+                removal.reclaimed_bytes = freed_bytes
+        except (RuntimeFailed, RuntimeRefused, StepFailed, FatalDiskError, OSError) as error:
+            removal.refusal = describe_failure(error)
+        return removal
 
     async def Progress(  # type: ignore[override]
         self, request: api.NodeProgressRequest, context: Context
@@ -73,14 +80,30 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     ) -> api.ReadRepositoryResponse:
         return api.ReadRepositoryResponse(backups=await self._steps.read_repository(request))
 
+    async def DumpBackup(  # type: ignore[override]
+        self, request: api.DumpBackupRequest, context: Context
+    ) -> None:
+        # gRPC can't end a call properly after a write was cancelled.
+        async def write(data: bytes) -> None:
+            await asyncio.shield(context.write(api.ReadBackupResponse(data=data)))
+
+        await self._steps.dump_backup(request, write)
+
+    async def WriteArchive(  # type: ignore[override]
+        self, request_iterator: AsyncIterator[api.SendArchiveRequest], context: Context
+    ) -> api.SendArchiveResponse:
+        first = await context.read() or api.SendArchiveRequest()
+
+        async def read_chunks() -> AsyncIterator[bytes]:
+            yield first.data
+            with suppress(grpc.aio.BaseError):  # The archive then lacks its end.
+                while request := await context.read():
+                    yield request.data
+
+        await self._steps.importer.write_archive(first.transfer_id, read_chunks())
+        return api.SendArchiveResponse()
+
     async def Pipe(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.PipeRequest], context: Context
     ) -> None:
         await self._steps.receiver.serve_pipe(self._guard.identify_caller(context), context)
-
-
-async def _try_removal(name: str, removal: Awaitable[int | None]) -> api.VolumeRemoval:
-    try:
-        return api.VolumeRemoval(name=name, reclaimed_bytes=await removal)
-    except (RuntimeFailed, RuntimeRefused, StepFailed, FatalDiskError, OSError) as error:
-        return api.VolumeRemoval(name=name, refusal=describe_failure(error))

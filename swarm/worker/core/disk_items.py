@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.model.services.containers import container_id_of_task, container_name_of, is_container
-from swarm.model.services.tasks import is_terminal
-from swarm.model.stacks.stacks import SERVICE_LABEL, stack_of
+from swarm.model.services.tasks import data_of, is_terminal
+from swarm.model.stacks.stacks import stack_of
 from swarm.worker.core.cleanup import keys_of, originals_of, task_image_key
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.runtime.driver import LocalImage, TaskSpace
@@ -81,8 +81,7 @@ def volume_items(
         for machine in machines
         if machine.spec is not None and not machine.is_discarded
         for key in (
-            machine.task.service_id,
-            *machine.status.data,
+            *data_of(machine.task),
             *(mount.source for mount in machine.spec.task.container.mounts if mount.source),
         )
     )
@@ -93,7 +92,7 @@ def volume_items(
         # Pruning skips the volumes that this cluster didn't create.
         item.in_use = name not in volume_by_name or volume_by_name[name].in_use
         item.stacks.extend(filter(None, [stack_of(labels)]))
-        _add_users(item, {name, labels.get(SERVICE_LABEL, name)}, users)
+        _add_users(item, [name], users)
         items.append(item)
     return items
 

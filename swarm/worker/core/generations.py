@@ -132,10 +132,17 @@ class Generations:
             self._is_settled = not wanted
         return out
 
+    def is_removable(
+        self, key: str, machines: Iterable[TaskStateMachine], busy_ids: Collection[str]
+    ) -> bool:
+        if self._assigned is None or key in (*self.in_force, *self._assigned.working_ids):
+            return False
+        return self._may_begin(effects.DeleteGeneration(key), machines, busy_ids)
+
     def _find_changes(self) -> Iterator[_Change]:
         assigned = self._assigned if self.is_saved else None
         for key in sorted({*self._stored, *(self.in_force if assigned else ())}):
-            stored = self._stored.get(key, events.StoredGeneration())
+            stored = self._get_stored(key)
             manifest, row = stored.manifest, self.in_force.get(key)
             if assigned and row is not None and row != manifest and not self._is_retired(key):
                 yield effects.StoreManifest(row)
@@ -168,16 +175,18 @@ class Generations:
         """Return False if the change would move or delete folders that are in use."""
         key = change.generation_id
         if isinstance(change, effects.DeleteGeneration):
+            # A generation that isn't complete yet may still move folders into or out of this one.
             rows = [one.manifest for one in self._stored.values() if not one.is_complete]
             rows += [row for row in self.in_force.values() if not self._is_active(row)]
-            if any(key in row.generation.takes.values() for row in rows if row is not None):
+            if (manifest := self._get_stored(key).manifest) is None:
+                return key not in busy_ids and not (any(rows) and self._changing_ids)
+            if any(row and (row.id == manifest.id or key in _list_sources(row)) for row in rows):
                 return False
             touched = {key}
-        elif self._stored.get(key, events.StoredGeneration()).is_complete:
+        elif self._get_stored(key).is_complete:
             return True
         else:
-            generation = change.manifest.generation
-            touched = {*generation.takes.values(), *list_ancestor_ids(generation)} - {key}
+            touched = _list_sources(change.manifest)
             sources = (self._stored[one] for one in touched if one in self._stored)
             if key in busy_ids or any(one.manifest and not one.is_complete for one in sources):
                 return False
@@ -185,13 +194,16 @@ class Generations:
             machine.needs_machine and machine.may_use(touched) for machine in machines
         )
 
+    def _get_stored(self, key: str) -> events.StoredGeneration:
+        return self._stored.get(key, events.StoredGeneration())
+
     def _is_retired(self, key: str) -> bool:
-        manifest = self._stored.get(key, events.StoredGeneration()).manifest
+        manifest = self._get_stored(key).manifest
         return manifest is not None and manifest.generation.is_retired
 
     def _is_active(self, row: api.Dataset) -> bool:
         key = row.generation.id
-        manifest, _, is_complete = self._stored.get(key, events.StoredGeneration())
+        manifest, _, is_complete = self._get_stored(key)
         if manifest is None or manifest.generation.is_retired:
             return False
         return is_complete and _owner_of(manifest) == _owner_of(row)
@@ -219,6 +231,12 @@ def list_ancestor_ids(generation: api.Generation) -> list[str]:
     """Return the ids of the generations that this one descends from, newest first."""
     ids = (ancestor.partition(".")[0] for ancestor in reversed(generation.ancestors))
     return [key for key in dict.fromkeys(ids) if key != generation.id]
+
+
+def _list_sources(row: api.Dataset) -> set[str]:
+    """Return the older generations whose folders the completion of this one may change."""
+    generation = row.generation
+    return {*generation.takes.values(), *list_ancestor_ids(generation)} - {generation.id}
 
 
 def _owner_of(row: api.Dataset) -> tuple[str, int]:

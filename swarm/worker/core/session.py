@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarm import api
+from swarm.model.calls.rejections import NODE_REMOVED
 from swarm.worker.core import effects, events
 from swarm.worker.core.outbox import Outbox
 
@@ -70,6 +71,11 @@ class SessionOver:
     """The session has ended, so no more messages can be sent on it."""
 
 
+@dataclass(frozen=True, slots=True)
+class NodeRemoved:
+    """A manager that has a quorum says that this node is no longer in the cluster."""
+
+
 # The messages from a manager that the session hands to the agent instead of handling itself.
 SessionRequest = (
     api.Assignments
@@ -80,6 +86,7 @@ SessionRequest = (
     | Unsubscribe
     | AttachTo
     | SessionOver
+    | NodeRemoved
 )
 SessionEvent = (
     events.Wake
@@ -176,7 +183,7 @@ class Session:
                     self._on_message(message, now)
             case events.SessionClosed(session=session, reason=reason, refused=refused):
                 if session == self._session:
-                    self._on_lost(reason, now, refused=refused)
+                    self._on_closed(reason, now, refused=refused)
             case events.ManagersGiven(addresses=addresses):
                 self._managers_given(addresses, now)
             case events.CertificateRenewed(role=role):
@@ -437,6 +444,12 @@ class Session:
         assert self._session is not None
         self._out.append(effects.Disconnect(self._session))
         self._on_lost(reason, now, refused=False)
+
+    def _on_closed(self, reason: str, now: float, *, refused: bool) -> None:
+        self._on_lost(reason, now, refused=refused)
+        if refused and reason.endswith(NODE_REMOVED):
+            self._routes_version = 0  # A cluster that is restored may know the node again.
+            self._out.append(NodeRemoved())
 
     def _on_lost(self, reason: str, now: float, *, refused: bool) -> None:
         if self._answered:

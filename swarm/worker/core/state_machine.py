@@ -31,6 +31,7 @@ from swarm.worker.core.run import NodeFacts
 from swarm.worker.core.secrets_configs import Dependencies
 from swarm.worker.core.session import (
     AttachTo,
+    NodeRemoved,
     Rng,
     Session,
     SessionOver,
@@ -52,6 +53,7 @@ REVISION = "revision"
 MANAGERS = "managers"  # This database row holds the last known list of managers.
 BOOT = "boot"  # This database row names the boot in which the stored tasks were last seen.
 POSITION = "position"  # This database row holds the version of the last applied task assignments.
+_NODE_REMOVED = "its node was removed from the cluster"
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +153,12 @@ class AgentCore:
     def managers(self) -> list[str]:
         """The HOST:PORT of every known manager."""
         return self._session.managers
+
+    def is_removable(self, generation_id: str) -> bool:
+        """Return True if a user may delete this generation now."""
+        return self._found is not None and self._generations.is_removable(
+            generation_id, self._tasks.values(), self._steps.busy_ids
+        )
 
     def next_wakeup(self) -> float | None:
         times = (
@@ -391,6 +399,8 @@ class AgentCore:
                 case effects.Detach(attach_id):
                     self._attachments.remove(attach_id)
                     self._out.append(output)
+                case NodeRemoved():
+                    self._stop_serving(now, now_ns)
                 case SessionOver():
                     self._attachments.clear()
                     self._dependencies.drop_staged()
@@ -645,6 +655,14 @@ class AgentCore:
         self._generations.assign(None, 0)
         self._out += self._steps.assign(())
         self._network.withdraw_services()
+
+    def _stop_serving(self, now: float, now_ns: int) -> None:
+        """Stop the tasks and close the ports, because other nodes run the services by now."""
+        for machine in [machine for machine in self._tasks.values() if machine.may_run]:
+            self._step_task(machine.id, task_messages.Interrupted(_NODE_REMOVED), now, now_ns)
+        self._generations.assign(None, 0)
+        self._out += self._steps.assign(())
+        self._network.apply_assignments(api.Assignments(routes=api.Routes(complete=True)))
 
     def _finish_stop_all(self) -> None:
         if self._shutdown:

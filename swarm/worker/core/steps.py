@@ -8,12 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from swarm import api
+from swarm.model.limits import STEP_STALL_S
 from swarm.worker.core import effects
 from swarm.worker.core.generations import Generations
 from swarm.worker.core.task import TaskStateMachine
-
-# A step fails after this long without progress, so that it doesn't block its dataset forever.
-STALL_S = 120.0
 
 
 class Steps:
@@ -77,7 +75,7 @@ class Steps:
             if not (obstacle := self._find_obstacle(step, machines, generations)):
                 self._running[step.id] = step
                 out.append(effects.RunStep(step))
-            elif now < (deadline := deadlines.get(step.id, now + STALL_S)):
+            elif now < (deadline := deadlines.get(step.id, now + STEP_STALL_S)):
                 self._deadline_by_id[step.id] = deadline
             else:
                 error = f"The node can't begin, because {obstacle.rstrip('.')}."

@@ -15,6 +15,7 @@ from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
 SCAN_S = 5.0
 SCAN_MAX_S = 60.0
 SCAN_SHARE = 0.005  # Volume scans should take about this fraction of the agent's time.
+_NAMES_MAX = 1_000  # More names might not fit into the node's description.
 
 
 @dataclass(slots=True)
@@ -83,13 +84,13 @@ class OutsideVolumes:
         out: list[effects.Effect] = []
         match event:
             case events.Loaded(description=description):
-                self.names = sorted(description.outside_volumes)
+                self.names = sorted(description.outside_volumes)[:_NAMES_MAX]
                 self._scan_at = now + SCAN_S
             case events.VolumesRemoved():
                 self._scan_at = now
             case events.VolumesListed(names):
-                self.changed |= sorted(names) != self.names
-                self.names = sorted(names)
+                known, self.names = self.names, sorted(names)[:_NAMES_MAX]
+                self.changed |= known != self.names
                 self._end_scan(now, (now - (self._scan_began or now)) / SCAN_SHARE)
             case events.VolumesListFailed(error=error):
                 out.append(effects.Warn(f"The runtime can't list its volumes: {error}"))

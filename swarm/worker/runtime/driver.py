@@ -148,6 +148,8 @@ class RunVolume(NamedTuple):
     device: str = ""
     must_exist: bool = False
     owner: str = ""
+    # The path of the files, if they are in the generation. The driver creates this folder.
+    folder: str = ""
 
     @property
     def is_in_generation(self) -> bool:
@@ -207,6 +209,12 @@ class TaskRun:
         container.ClearField("mounts")
         container.mounts.extend(mounts)
         return replace(self, container=container)
+
+    @property
+    def folder_by_volume(self) -> dict[str, Path]:
+        """Maps each volume that the container mounts from a generation to its folder."""
+        mounted = {mount.source for mount in self.container.mounts}
+        return {v.name: Path(v.folder) for v in self.volumes if v.folder and v.name in mounted}
 
     @property
     def hostname(self) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from swarm import api
+from swarm.host.disk import FatalDiskError, NoSpaceError, make_folder
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SHARED_VOLUMES
@@ -23,7 +24,7 @@ from swarm.model.volumes import (
     is_named_volume,
     writable_sources,
 )
-from swarm.worker.runtime.driver import PathsDeclared, RuntimeRefused, TaskRun
+from swarm.worker.runtime.driver import PathsDeclared, RuntimeFailed, RuntimeRefused, TaskRun
 
 
 def container_mounts(run: TaskRun, image: Mapping[str, Any]) -> tuple[api.Mount, ...]:
@@ -77,8 +78,20 @@ def _name_volume(mount: api.Mount, run: TaskRun) -> api.Mount:
     for volume in run.volumes:
         is_at_path = is_anonymous_mount(mount) and volume.target == clean_path(mount.target)
         if is_at_path or (is_named_volume(mount) and mount.source == volume.name):
-            return copy_with(mount, source=volume.name if volume.generation_id else "")
+            named = copy_with(mount, source=volume.name if volume.generation_id else "")
+            if volume.folder:
+                named.volume_options.clear()
+            return named
     return mount
+
+
+def make_volume_folders(run: TaskRun) -> None:
+    """Durably create the missing folders of a task's volumes in generations. This call blocks."""
+    for folder in run.folder_by_volume.values():
+        try:
+            make_folder(folder, mode=0o755)
+        except (NoSpaceError, FatalDiskError) as error:
+            raise RuntimeFailed(f"cannot create a volume: {error}") from None
 
 
 def check_inherits_nothing(run: TaskRun, mount: api.Mount, options: Mapping[str, str]) -> None:
@@ -96,6 +109,11 @@ def check_inherits_nothing(run: TaskRun, mount: api.Mount, options: Mapping[str,
 
 def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
     return [mount.source for mount in mounts if is_named_volume(mount)]
+
+
+def own_volume_names(run: TaskRun) -> list[str]:
+    """Return the task's named volumes that the runtime stores itself."""
+    return [name for name in volume_names(run.container.mounts) if name not in run.folder_by_volume]
 
 
 def volume_targets(mounts: Sequence[api.Mount]) -> dict[str, str]:

@@ -1,30 +1,23 @@
-"""The volume interface of runtime drivers, and the labels that mark anonymous volumes."""
+"""The interface to the volumes that a runtime driver stores by name, outside generations."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import errno
+from collections.abc import Collection
 from pathlib import Path
 
 from swarm import api
-from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LABEL
 
 
 class Volumes:
-    """A runtime driver's volumes. A driver that supports volumes overrides all methods.
-
-    Methods raise only RuntimeRefused or RuntimeFailed.
-    """
+    """A runtime driver's volumes. Methods raise only RuntimeRefused, RuntimeFailed or OSError."""
 
     async def list(self) -> list[api.Volume]:
         """Return the volumes that were created by this cluster's tasks."""
         return []
 
-    async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:  # noqa: ARG002
-        """Return the volumes stored on this node's local disk, including manually created ones.
-
-        Skip volumes of other clusters and anonymous volumes that we didn't create. If `names` is
-        given, return only those volumes.
-        """
+    async def list_outside(self) -> Collection[str]:
+        """Return the names of the volumes that this cluster didn't create, unless they're empty."""
         return []
 
     async def remove(self, name: str) -> int | None:  # noqa: ARG002 - overrides use it
@@ -42,30 +35,10 @@ class Volumes:
         """
         return {}
 
-    async def find_spare_folder(self) -> Path | None:
-        """Return a path beside the volumes for copies of them. It must survive `swarm leave`."""
-        return None
-
     async def inspect(self, name: str) -> api.Volume:
         """Return a volume's driver, options and folder. If it is missing, so is that folder."""
         return api.Volume(name=name, driver="local")
 
-    async def register(
-        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
-    ) -> None:
-        """Make a volume this cluster's. The caller then puts its folder in place."""
-
-    async def unregister(self, name: str) -> None:
-        """Stop reporting a volume. The caller has renamed its folder, or has never filled it."""
-
-
-def node_volume(name: str, labels: Mapping[str, str]) -> api.NodeVolume:
-    """Build the description of a volume that the node reports to the managers."""
-    if ANONYMOUS_LABEL not in labels:
-        return api.NodeVolume(name=name)
-    slot = labels.get(SLOT_LABEL, "")
-    return api.NodeVolume(
-        name=name,
-        service_id=labels.get(SERVICE_LABEL, ""),
-        slot=int(slot) if slot.isdecimal() else 0,
-    )
+    async def delete_folder(self, folder: Path) -> None:
+        """Delete a folder whose files belong to tasks, so that swarmd has no right to."""
+        raise OSError(errno.ENOTEMPTY, f"some files in {folder} can't be deleted")

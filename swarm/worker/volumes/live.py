@@ -16,7 +16,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes.outcome import ReportProgress
-from swarm.worker.volumes.passes import Survey, survey_volume
+from swarm.worker.volumes.passes import Survey, measure_volume, survey_volume
 from swarm.worker.volumes.restic import Restic
 
 
@@ -31,26 +31,31 @@ class LiveUpload(NamedTuple):
 LiveUploads = dict[frozenset[tuple[str, Path]], LiveUpload]
 
 
-async def upload_live(
+async def upload_snapshot(
     restic: Restic,
-    folder_by_volume: Mapping[str, Path],
+    copies: Mapping[str, Path],
+    live: Mapping[str, Path],
     backup: api.VolumeBackup,
     uploads: LiveUploads,
     parent_ids: Collection[str],
     progress: ReportProgress,
 ) -> api.VolumeBackup:
-    """Upload the folders, and record that in `uploads`. Only one of `parent_ids` can be trusted."""
-    key, began_ns = frozenset(folder_by_volume.items()), time.time_ns()
+    """Upload copies and live folders, and record that in `uploads`.
+
+    Only one of `parent_ids` can be trusted. All files of a copy are new, so they are always read.
+    """
+    key, began_ns = frozenset(live.items()), time.time_ns()
     previous = uploads.get(key, LiveUpload())
     surveys: dict[str, Survey] = {}
-    for name, folder in folder_by_volume.items():
+    for name, folder in live.items():
         await asyncio.to_thread(sync_file_system, folder)
         surveys[name] = await survey_volume(folder, previous.began_ns, previous.ended_ns)
     is_safe = previous.backup_id in parent_ids and all(one.is_settled for one in surveys.values())
     size_by_volume = {name: survey.size for name, survey in surveys.items()}
-    reading = f"--parent={previous.backup_id}" if is_safe else "--force"
+    size_by_volume |= {name: await measure_volume(folder) for name, folder in copies.items()}
+    reading = f"--parent={previous.backup_id}" if is_safe and live else "--force"
     backup = await restic.upload(
-        folder_by_volume, size_by_volume, backup, progress, reading=reading
+        {**copies, **live}, size_by_volume, backup, progress, reading=reading
     )
     uploads[key] = LiveUpload(backup.id, began_ns, time.time_ns())
     return backup

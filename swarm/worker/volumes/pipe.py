@@ -30,6 +30,7 @@ from swarm.host.uninterrupted import uninterrupted
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
+from swarm.worker.volumes import stalls
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.sandbox import printable, python_command
 
@@ -66,7 +67,10 @@ class Pipes:
         assert self._process.stdin
         assert self._process.stdout
         self._process.stdin.write(b"\n")
-        line = await self._process.stdout.readline()
+        try:
+            line = await asyncio.wait_for(self._process.stdout.readline(), stalls.STALL_S)
+        except TimeoutError:
+            raise stalls.stalled("The other node") from None
         error, is_partial = json.loads(line) if line else ("The pipe's process has died.", True)
         if error:
             raise StepFailed(error)
@@ -107,6 +111,8 @@ async def open_pipes(
         pipes = Pipes(process, sockets)
         try:
             yield pipes
+        except stalls.Stalled:
+            raise
         except StepFailed:
             await pipes.wait()
             raise

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
-from itertools import combinations
+import stat
+from collections.abc import Iterable
 from pathlib import Path
 
 from swarm import api
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, is_folder
 from swarm.worker.runtime.mounts import local_folders, read_host_mounts
 from swarm.worker.volumes.outcome import StepFailed
 
-# The name of a data disk's spare folder begins with this.
+# A generation's folder on a data disk is at the top of that disk, and its name begins with this.
 SPARE_PREFIX = ".swarm-spare-"
 
 
@@ -33,14 +33,22 @@ def resolve_folder(
     return folder
 
 
-def check_separate(folder_by_name: Mapping[str, Path]) -> None:
-    """Raise StepFailed if one folder has another one's files, so that not both can be replaced."""
-    for (name, folder), (other_name, other) in combinations(folder_by_name.items(), 2):
-        if _overlap(folder.resolve(), other):
-            raise StepFailed(
-                f"The files of {describe_volume(name)} and {describe_volume(other_name)} overlap. "
-                "Name only the outer folder in swarm.backup.folders, or restore with --as."
-            )
+def path_of(volume: api.DatasetVolume) -> str:
+    """Return the node's path that has a volume's files, or "" if its generation has them."""
+    return volume.device or (volume.name if is_folder(volume.name) else "")
+
+
+def is_private(folder: Path) -> bool:
+    try:
+        found = folder.lstat()
+    except OSError:
+        return False
+    return stat.S_ISDIR(found.st_mode) and not found.st_uid and not found.st_mode & 0o077
+
+
+def check_private(folder: Path) -> None:
+    if not is_private(folder):
+        raise StepFailed(f"{folder} must be a folder that only root can use. Remove it.")
 
 
 def check_no_mount_inside(name: str, folder: Path) -> None:
@@ -60,10 +68,6 @@ def find_top(path: Path) -> Path:
     while top not in (*mounts, top.parent) and top.parent.stat().st_dev == top.stat().st_dev:
         top = top.parent
     return top
-
-
-def is_top(folder: Path) -> bool:
-    return find_top(folder) == folder
 
 
 def _find_existing(path: Path) -> Path:

@@ -9,7 +9,7 @@ import asyncio
 from asyncio.subprocess import Process
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -20,17 +20,17 @@ import grpc.aio
 from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.disk import make_folder
-from swarm.host.uninterrupted import uninterrupted
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import is_disk_full, is_disk_full_error
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Peer
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import rsync
-from swarm.worker.volumes.folders import Folders, check_name, fingerprint
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
-from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, printable
+from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, feed, printable
 from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
+from swarm.worker.volumes.store import Store, check_name
 
 # A caller has this long to name its program, and to hang up after the program's end.
 _CALLER_TIMEOUT_S = 10.0
@@ -45,7 +45,7 @@ class _Permit:
 
     step: api.VolumeStep
     programs: set[asyncio.Task[api.PipeEnd]] = field(default_factory=set[Any])
-    # Only one rsync at a time may write to the staging folders.
+    # Only one rsync at a time may write to the next generation.
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def allows(self, node_id: str, request: api.PipeRequest) -> bool:
@@ -60,8 +60,8 @@ class _Permit:
 class Receiver:
     """Accepts pipes. It stores each repository in `backups`/TARGET/REPOSITORY."""
 
-    def __init__(self, folders: Folders, backups: Path) -> None:
-        self._folders = folders
+    def __init__(self, store: Store, backups: Path) -> None:
+        self._store = store
         self._backups = backups
         self._permit_by_step_id: dict[str, _Permit] = {}
         self._pipes_by_node_id = Counter[str]()
@@ -123,15 +123,13 @@ class Receiver:
     async def _receive_volumes(
         self, step: api.VolumeStep, pipe: api.RsyncPipe, stream: _Stream
     ) -> api.PipeEnd:
-        for folder in (await self._folders.find_movable(step.volumes, exist=False)).values():
-            if folder.exists() and fingerprint(folder) in pipe.fingerprints:
-                raise StepFailed(
-                    "Both nodes use the same Docker, so they already share their volumes. To move "
-                    "volumes between nodes on one machine, start them with `--runtime oci`."
-                )
-        staging = await self._folders.make_staging(step.transfer_id, step.volumes)
+        check_root()
+        staging = {
+            volume.name: await finish_in_thread(self._store.make_entry, step.next_id, volume.name)
+            for volume in step.volumes
+        }
         for folder in staging.values():
-            folder.mkdir(exist_ok=True)
+            folder.mkdir(mode=0o755, exist_ok=True)
         disk = next(iter(staging.values()))
         sandbox = Sandbox(
             writable=rsync.mount_volumes(staging), fills=[disk], is_urgent=step.receive.is_last
@@ -201,7 +199,7 @@ class _Stream:
         """Run a program with this input, and send its output. Return its exit code and errors."""
         async with sandbox.start(command) as process:
             assert process.stdout
-            feeding = asyncio.create_task(_feed(process, chunks))
+            feeding = asyncio.create_task(feed(process, chunks))
             errors = asyncio.create_task(_read_errors(process))
             try:
                 while data := await process.stdout.read(PIPE_CHUNK_BYTES_MAX):
@@ -230,11 +228,3 @@ async def _read_errors(process: Process) -> str:
     while data := await process.stderr.read(PIPE_CHUNK_BYTES_MAX):
         errors = (errors + data)[:_ERROR_BYTES_MAX]
     return printable(errors)
-
-
-async def _feed(process: Process, chunks: AsyncIterator[bytes]) -> None:
-    assert process.stdin
-    with closing(process.stdin), suppress(ConnectionError):
-        async for data in chunks:
-            process.stdin.write(data)
-            await process.stdin.drain()

@@ -20,18 +20,18 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from swarm import api
-from swarm.model.limits import LISTED_BACKUPS_MAX, SET_PARTS_MAX
+from swarm.model.limits import DATASET_VOLUMES_MAX, LISTED_BACKUPS_MAX
 from swarm.model.volumes import clean_path, is_folder, is_inside
-from swarm.worker.volumes import s3
+from swarm.worker.volumes import archives, s3
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import VolumeSize
 from swarm.worker.volumes.pipe import Pipes
 from swarm.worker.volumes.programs import find_program
-from swarm.worker.volumes.sandbox import Ended, OnLine, Sandbox, printable
+from swarm.worker.volumes.sandbox import Ended, OnLine, Sandbox, Write, printable, python_command
 
 # A backup has each volume by its name in VOLUMES, and each folder by its path in FOLDERS.
 VOLUMES, FOLDERS = "/volumes", "/folders"
-_RESTIC, _CACHE, _TARGET = "/.swarm/restic", "/.swarm/cache", "/.swarm/target"
+_RESTIC, _CACHE, _TARGET = "/.swarm/restic", "/.swarm/cache", archives.TARGET
 _SFTP_REPOSITORY, _LOCAL_REPOSITORY = "sftp:node:/repository", "/.swarm/repository"
 _EXIT_INCOMPLETE = 3
 _CHECKED_PART = "5%"
@@ -44,10 +44,8 @@ _VOLUME_PATH = re.compile(rf"{VOLUMES}/([a-zA-Z0-9_][a-zA-Z0-9_.-]{{0,254}})")
 _GLOB_CHARACTER = re.compile(r"[*?[\\]")
 _BACKUP_ID = re.compile("[0-9a-f]{64}")
 _SIZES = re.compile(r"(\d{1,18})/(\d{1,18})")
-_SET_ID = re.compile("[a-zA-Z0-9_.-]{1,64}")
-_PART = re.compile(r"([1-9]\d{0,5})/([1-9]\d{0,5})/(\d{1,18})/([01])")
-# The parts of stack backups have this after their series, so that they expire only each other.
-_PARTS_SUFFIX = ".stack"
+_NAME = re.compile("[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")
+_NUMBER = re.compile("[0-9]{1,18}")
 _TEXT_LENGTH_MAX = 255
 # These are the words of restic, of its libraries, and of the common S3 servers.
 _RETRY = re.compile(r"(\w+\(.*?\)) returned error, retrying after \S+ (.*)")
@@ -116,7 +114,7 @@ class Restic:
         except _MissingRepository:
             if step.use != api.REPOSITORY_USE_BACKUP:
                 raise
-            # The key comes first, because it proves that this repository is the service's own.
+            # The key comes first, because it proves that this repository is the owner's.
             await self._run("init", password=step.key)
             await self._add_password(self._repository.password, known=step.key)
             return api.StepResult(is_last_missing=bool(step.last_backup_id))
@@ -140,14 +138,14 @@ class Restic:
             return api.StepResult()
         if step.use == api.REPOSITORY_USE_BACKUP:
             error = (
-                f"The service's key doesn't open repository {self._name}. The repository may have "
+                f"Repository {self._name} has another key than its owner. It may have "
                 "been swapped, or was made with another target name or password. Put the right one "
                 "back, or move this one away so that the next backup creates a new one."
             )
             return api.StepResult(error=error, is_last_missing=True)
         await self.check_access()
         raise StepFailed(
-            f"The service's key doesn't open repository {self._name}, so it may have been swapped. "
+            f"Repository {self._name} has another key than its owner, so it may have been swapped. "
             "Put the right one back. If you have replaced it yourself, remove the target and add "
             "it again."
         )
@@ -188,13 +186,13 @@ class Restic:
         *,
         reading: str = "--force",
     ) -> api.VolumeBackup:
-        """Back up the folders with the time, series, hostname and part of `backup`.
+        """Back up the folders with the time, hostname, series and origin of `backup`.
 
         A file may be left out only if it has vanished, because tasks may be using the folders.
         `reading` is restic's flag for which files to read. By default it reads all, because their
         times miss writes through mmap.
         """
-        total_bytes = sum(size.size_bytes for size in size_by_volume.values())
+        total_bytes = _add_sizes(size_by_volume)
         ids: list[str] = []
         failures: list[dict[str, Any]] = []
 
@@ -209,7 +207,7 @@ class Restic:
             if "item" in (failure := _parse_object(line)):
                 failures.append(failure)
 
-        tags = [_series_tag(backup), _time_tag(backup), *_part_tags(backup.part)]
+        tags = [_series_tag(backup), _time_tag(backup), *_origin_tags(backup)]
         tags += (
             f"{_size_tag(name)}={size}/{used}" for name, (size, used) in size_by_volume.items()
         )
@@ -217,6 +215,8 @@ class Restic:
             tags += (f"cluster={backup.cluster_id}", f"target={backup.target_name}")
         taken_at = datetime.fromtimestamp(backup.taken_at_ns / 1e9, UTC)
         folders = {stored_path(name): folder for name, folder in folder_by_volume.items()}
+        # A folder that lies in another one is stored once, and only its tag names it.
+        folders = {path: one for path, one in folders.items() if not _is_nested(path, folders)}
         progress("uploading", 0, total_bytes)
         ended = await self._run(
             "backup", "--json", reading, f"--host={backup.hostname}", f"--tag={','.join(tags)}",
@@ -241,15 +241,13 @@ class Restic:
             text += f" Don't restore backup {ids[0][:8]}, which couldn't be deleted."
         return StepFailed(text)
 
-    async def expire(
-        self, newest: api.VolumeBackup, keep: Mapping[str, int], whole_set_id: str = ""
-    ) -> None:
+    async def expire(self, newest: api.VolumeBackup, keep: Mapping[str, int]) -> None:
         """Delete the backups of the series of `newest` that no rule keeps, and their data."""
         if rules := [f"--keep-{rule}={count}" for rule, count in keep.items() if count]:
             # A node with a wrong clock may have made backups that seem newer than this one.
             await self._run(
                 "forget", "--prune", f"--tag={_series_tag(newest)}", "--group-by=",
-                f"--keep-tag={_time_tag(newest)}", f"--keep-tag=set={whole_set_id}", *rules,
+                f"--keep-tag={_time_tag(newest)}", *rules,
             )  # fmt: skip
 
     async def check(self, *, reads_all: bool = False) -> None:
@@ -274,6 +272,28 @@ class Restic:
             *(f"--include={pattern}" for pattern in patterns), backup_id,
             sandbox=Sandbox(writable={_TARGET: target}, fills=[target]),
         )  # fmt: skip
+
+    async def unpack(self, backup_id: str, volume: str, folder: Path) -> None:
+        """Write one volume of a backup into a folder, with holes in place of zeros."""
+        sandbox = Sandbox(writable={_TARGET: folder}, fills=[folder])
+        await self._run_archives("restore", backup_id, stored_path(volume), sandbox)
+
+    async def dump(self, backup_id: str, volume: str, path: str, write: Write) -> None:
+        """Write a path in a volume of a backup as a tar archive, with its last name at the top."""
+        if not _BACKUP_ID.fullmatch(backup_id):
+            raise StepFailed(f"Repository {self._name} has no backup {backup_id[:8]}.")
+        inside = clean_path(stored_path(volume) + clean_path(path))
+        await self._run_archives("dump", backup_id, inside, Sandbox(), write)
+
+    async def _run_archives(
+        self, command: str, backup_id: str, path: str, sandbox: Sandbox, write: Write | None = None
+    ) -> None:
+        argv = python_command(archives.__name__, command, backup_id, path, _RESTIC, "--no-lock")
+        ended = await self._run_once(self._complete_sandbox(sandbox, ""), argv, write=write)
+        if archives.NO_SUCH_PATH in ended.errors:
+            raise StepFailed(f"Backup {backup_id[:8]} has no file or folder {path}.")
+        if ended.exit_code:
+            raise self._explain(ended.errors or [f"its exit code is {ended.exit_code}"])
 
     async def list_stored(self, *ids: str) -> list[StoredBackup]:
         """Return these backups or all, oldest first. A missing repository is an error."""
@@ -308,7 +328,7 @@ class Restic:
     ) -> Ended:
         """Run a command. Raise StepFailed unless its exit code is 0 or `allowed`."""
         sandbox = self._complete_sandbox(sandbox or Sandbox(), password)
-        run = partial(self._run_once, sandbox, stdin, on_output, on_error)
+        run = partial(self._run_once, sandbox, stdin=stdin, on_output=on_output, on_error=on_error)
         ended = await run([*_AS_PID_3, *arguments])
         if ended.exit_code not in (0, allowed) and any(map(_LOCKED.search, ended.errors)):
             await run([*_AFTER_PID_3, "unlock"])
@@ -351,7 +371,14 @@ class Restic:
         )
 
     async def _run_once(
-        self, sandbox: Sandbox, stdin: bytes, on_output: OnLine, on_error: OnLine, argv: list[str]
+        self,
+        sandbox: Sandbox,
+        argv: list[str],
+        *,
+        stdin: bytes = b"",
+        on_output: OnLine = lambda _: None,
+        on_error: OnLine = lambda _: None,
+        write: Write | None = None,
     ) -> Ended:
         first_failure_by_request: dict[str, float] = {}
 
@@ -366,15 +393,15 @@ class Restic:
                     raise self._explain([reason])
 
         argv = argv if self._cache else [*argv, "--no-cache"]
+        run = partial(
+            sandbox.run, stdin=stdin, on_output=on_output, on_error=limit_retries, write=write,
+            what=f"restic's work on repository {self._name}",
+        )  # fmt: skip
         if (pipes := self._pipes) is None:
-            running = sandbox.run(argv, stdin=stdin, on_output=on_output, on_error=limit_retries)
             return await (
-                running if self._folder else s3.while_reachable(self._repository, running)
+                run(argv) if self._folder else s3.while_reachable(self._repository, run(argv))
             )
-        command = _quote_command(pipes.command("sftp"))
-        ended = await sandbox.run(
-            [*argv, f"--option={command}"], stdin=stdin, on_output=on_output, on_error=limit_retries
-        )
+        ended = await run([*argv, f"--option={_quote_command(pipes.command('sftp'))}"])
         # Nothing may depend on this command before the other node has synced its disk.
         await pipes.wait()
         return ended
@@ -414,7 +441,7 @@ class Restic:
         if reason := quote(_DENIED):
             return KeysRefused(
                 f"Backup target {target} refuses access ({reason}).",
-                "Check the rights of its keys, or replace them with `swarmctl backup-target update "
+                "Check the rights of its keys, or replace them with `swarmctl backup target update "
                 f"--env-file FILE {target}`.",
             )
         if quote(_MISSING):
@@ -471,25 +498,43 @@ def _has_vanished(failure: Mapping[str, Any], folder_by_path: Mapping[str, Path]
     return False
 
 
+def _is_nested(path: str, paths: Iterable[str]) -> bool:
+    return any(path != other and is_inside(path, other) for other in paths)
+
+
+def _add_sizes(size_by_volume: Mapping[str, VolumeSize]) -> int:
+    outer = (name for name in size_by_volume if not _is_nested(name, size_by_volume))
+    return sum(size_by_volume[name].size_bytes for name in outer)
+
+
 def _series_tag(backup: api.VolumeBackup) -> str:
-    return f"series={backup.series}{_PARTS_SUFFIX if backup.part.set_id else ''}"
+    return f"series={backup.series}"
 
 
-def _part_tags(part: api.BackupPart) -> list[str]:
-    numbers = f"{part.number}/{part.count}/{part.release}/{part.is_together:d}"
-    return [f"set={part.set_id}", f"part={numbers}"] if part.set_id else []
+def _origin_tags(backup: api.VolumeBackup) -> list[str]:
+    owner = backup.owner
+    value_by_tag = {
+        "dataset": backup.dataset_id,
+        "stack" if owner.is_stack else "service": owner.name,
+        "replica": owner.service,
+        "slot": owner.slot,
+        "release": backup.release,
+    }
+    return [f"{tag}={value}" for tag, value in value_by_tag.items() if value]
 
 
-def _parse_part(value_by_tag: Mapping[str, str]) -> api.BackupPart | None:
-    set_id, numbers = value_by_tag.get("set", ""), _PART.fullmatch(value_by_tag.get("part", ""))
-    if not numbers or not _SET_ID.fullmatch(set_id):
-        return None
-    number, count, release, is_together = map(int, numbers.groups())
-    if not number <= count <= SET_PARTS_MAX:
-        return None
-    return api.BackupPart(
-        set_id=set_id, number=number, count=count, release=release, is_together=bool(is_together)
+def _parse_origin(value_by_tag: Mapping[str, str]) -> api.VolumeBackup:
+    """Return what `_origin_tags` has written. An invalid value counts as missing."""
+    names = {tag: value for tag, value in value_by_tag.items() if _NAME.fullmatch(value)}
+    numbers = {tag: int(value) for tag, value in value_by_tag.items() if _NUMBER.fullmatch(value)}
+    backup = api.VolumeBackup(
+        dataset_id=names.get("dataset", ""), release=numbers.get("release", 0)
     )
+    if name := names.get("stack") or names.get("service"):
+        backup.owner.name, backup.owner.is_stack = name, "stack" in names
+        if "replica" in names:
+            backup.owner.service, backup.owner.slot = names["replica"], numbers.get("slot", 0)
+    return backup
 
 
 def _time_tag(backup: api.VolumeBackup) -> str:
@@ -513,23 +558,30 @@ def _parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
     tags: list[str] = shown.get("tags") or []
     value_by_tag = {name: value for name, _, value in (tag.partition("=") for tag in tags)}
     size_by_volume: dict[str, VolumeSize] = {}
-    for name in filter(None, map(_parse_stored_path, shown.get("paths") or ())):
+    names = [*filter(None, map(_parse_stored_path, shown.get("paths") or ()))]
+    if len(names) > DATASET_VOLUMES_MAX or len(tags) > 2 * DATASET_VOLUMES_MAX:
+        return None
+    tagged = (FOLDERS + urllib.parse.unquote(tag.removeprefix("bytes.")) for tag in value_by_tag)
+    for name in (
+        *names,
+        *(one for one in map(_parse_stored_path, tagged) if _is_nested(one, names)),
+    ):
         sizes = _SIZES.fullmatch(value_by_tag.get(_size_tag(name), ""))
         size_by_volume[name] = VolumeSize(*map(int, sizes.groups() if sizes else ()))
-    series = value_by_tag.get("series", "").removesuffix(_PARTS_SUFFIX)
+    series = value_by_tag.get("series", "")
     try:
         backup = api.VolumeBackup(
             id=shown["id"],
             taken_at_ns=round(datetime.fromisoformat(shown["time"]).timestamp() * 1e6) * 1000,
             volumes=sorted(size_by_volume),
-            size_bytes=sum(size.size_bytes for size in size_by_volume.values()),
+            size_bytes=_add_sizes(size_by_volume),
             series=printable(series.encode())[:_TEXT_LENGTH_MAX],
             hostname=printable(shown.get("hostname", "").encode())[:_TEXT_LENGTH_MAX],
-            part=_parse_part(value_by_tag),
             cluster_id=printable(value_by_tag.get("cluster", "").encode())[:_TEXT_LENGTH_MAX],
             target_name=printable(value_by_tag.get("target", "").encode())[:_TEXT_LENGTH_MAX],
         )
     except ValueError:
         return None
+    backup.MergeFrom(_parse_origin(value_by_tag))
     is_valid = size_by_volume and _BACKUP_ID.fullmatch(backup.id)
     return StoredBackup(backup, size_by_volume) if is_valid else None

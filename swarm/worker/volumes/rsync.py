@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import time
 from collections.abc import Mapping, Sequence
@@ -10,8 +11,8 @@ from pathlib import Path
 
 from swarm import api
 from swarm.security.node_keys import NodeBundle
-from swarm.worker.volumes import changes
-from swarm.worker.volumes.folders import Folders, fingerprint
+from swarm.worker.volumes import changes, places, stalls
+from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes
 from swarm.worker.volumes.pipe import Pipes, open_pipes
@@ -23,6 +24,7 @@ VOLUMES = "/volumes"
 # rsync exits with these codes if it has skipped files, for example because they have vanished.
 PARTIAL_CODES = (23, 24)
 HUNG_UP_CODE = 12
+_TIMEOUT_CODE = 30
 
 _PASSES_MAX = 3
 # Another pass is worth its time only if the latest one took at most this share of the previous one.
@@ -39,10 +41,15 @@ _PROGRESS = re.compile(rb" *([0-9,]+) +[0-9]+%")
 def server_command(*, in_place: bool) -> list[str]:
     """Return the receiver's command. No part of it comes from the sender."""
     flags = _SERVER_IN_PLACE if in_place else _SERVER_MIRROR
-    arguments = ["--server", *flags, ".", f"{VOLUMES}/"]
+    arguments = ["--server", _timeout_flag(), *flags, ".", f"{VOLUMES}/"]
     if in_place:
         return ["sh", "-c", _UNLINK_FIRST, "sh", find_program("rsync"), *arguments]
     return ["rsync", *arguments]
+
+
+def _timeout_flag() -> str:
+    """Make rsync notice a stall itself. Only it knows if the other side is still at work."""
+    return f"--timeout={math.ceil(stalls.STALL_S)}"
 
 
 def mount_volumes(folders: Mapping[str, Path]) -> dict[str, Path]:
@@ -51,20 +58,22 @@ def mount_volumes(folders: Mapping[str, Path]) -> dict[str, Path]:
 
 
 async def send(
-    step: api.VolumeStep, folders: Folders, bundle: NodeBundle, progress: ReportProgress
+    step: api.VolumeStep, inventory: Inventory, bundle: NodeBundle, progress: ReportProgress
 ) -> None:
-    """Copy the step's volumes into the staging folders of another node."""
-    volumes = await folders.find_movable(step.volumes, exist=True)
-    await folders.check_no_outside_writer(step.volumes)
-    pipe = api.RsyncPipe(
-        transfer_id=step.transfer_id,
-        is_last=step.send.is_last,
-        fingerprints=map(fingerprint, volumes.values()),
-    )
+    """Copy the step's volumes into the next generation on another node."""
+    for volume in filter(places.path_of, step.volumes):
+        raise StepFailed(
+            f"The files at {places.path_of(volume)} can't be moved. Copy them yourself."
+        )
+    store, volumes = inventory.store, await inventory.find_data(step.generation_id, step.volumes)
+    if not volumes:
+        return
+    await inventory.check_no_outside_writer(volumes)
+    pipe = api.RsyncPipe(transfer_id=step.transfer_id, is_last=step.send.is_last)
     requests = {"mirror": api.PipeRequest(rsync=pipe), "in-place": api.PipeRequest(rsync=pipe)}
     requests["in-place"].rsync.in_place = True
-    work = {name: folders.make_memory_folder(step.transfer_id, name) for name in volumes}
-    with folders.use_socket_folder() as sockets:
+    work = {name: store.make_memory_folder(step.transfer_id, name) for name in volumes}
+    with store.use_socket_folder() as sockets:
         async with open_pipes(bundle, step.send.to, sockets, requests) as pipes:
             await _Sender(volumes, work, pipes, progress, step.send.is_last).make_passes()
 
@@ -118,15 +127,19 @@ class _Sender:
     ) -> bool:
         """Run rsync, and return False if it has skipped files. The last pass may skip none."""
         sandbox = Sandbox(
-            read_only=mount_volumes(self.volumes) | self.pipes.read_only, is_urgent=self.is_last
+            read_only=mount_volumes(self.volumes) | self.pipes.read_only,
+            is_urgent=self.is_last,
+            may_idle=True,
         )
         # rsync splits this command at spaces, and knows no backslashes.
         shell = " ".join('"' + word.replace('"', '""') + '"' for word in self.pipes.command(pipe))
         flags = ["--no-inc-recursive", "--info=progress2", "--outbuf=N", f"--rsh={shell}"]
-        command = ["rsync", *flags, *arguments, f"node:{VOLUMES}/"]
+        command = ["rsync", _timeout_flag(), *flags, *arguments, f"node:{VOLUMES}/"]
         exit_code, errors = await sandbox.run(
             command, stdin=stdin, on_output=on_output, line_end=b"\r"
         )
+        if exit_code == _TIMEOUT_CODE:
+            raise stalls.stalled("rsync")
         is_whole = await self.pipes.wait() and not exit_code
         if not is_whole and (self.is_last or exit_code not in (0, *PARTIAL_CODES)):
             reason = errors[0] if errors else f"exit code {exit_code}"

@@ -14,8 +14,16 @@ import signal
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -24,11 +32,13 @@ from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
 from swarm.images.room import is_disk_full
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
+from swarm.model.limits import PIPE_CHUNK_BYTES_MAX
 from swarm.model.units import blank_unprintable
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.programs import find_program
+from swarm.worker.volumes.stalls import watch_session
 
 _PACKAGE = Path(__file__).resolve().parents[2]
 _PYTHON = os.path.realpath(sys.executable)
@@ -48,6 +58,7 @@ _ERROR_LINES_MAX = 20
 _ERROR_LINE_BYTES_MAX = 500
 
 OnLine = Callable[[bytes], None]
+Write = Callable[[bytes], Awaitable[None]]
 
 
 class DiskFull(StepFailed):
@@ -81,19 +92,24 @@ class Sandbox:
     fills: Sequence[Path] = ()
     # If True, the program has normal priority, because paused or stopped tasks wait for it.
     is_urgent: bool = False
+    # If True, `run` doesn't end a program that makes no progress.
+    may_idle: bool = False
 
     async def run(
         self,
         argv: Sequence[str],
         *,
-        stdin: bytes = b"",
+        stdin: bytes | AsyncIterator[bytes] = b"",
         on_output: OnLine = lambda _: None,
         on_error: OnLine = lambda _: None,
         line_end: bytes = b"\n",
+        write: Write | None = None,
+        what: str = "A copy",
     ) -> Ended:
         """Run a program to its end, and pass each line of its stdout and stderr to a callback.
 
-        An exception in a callback kills the program. See `start` for the errors.
+        `write` gets stdout in chunks instead. An exception in a callback kills the program. Raise
+        StepFailed if the work, which `what` names, makes no progress. See `start` for other errors.
         """
         errors = deque[str](maxlen=_ERROR_LINES_MAX)
 
@@ -103,17 +119,24 @@ class Sandbox:
             on_error(line)
 
         async with self.start(argv) as process:
-            assert process.stdin and process.stdout and process.stderr  # noqa: PT018
-            process.stdin.write(stdin)
-            process.stdin.close()
-            readers = (
-                asyncio.create_task(_read_lines(process.stdout, on_output, line_end)),
-                asyncio.create_task(_read_lines(process.stderr, keep_error)),
+            assert process.stdout and process.stderr  # noqa: PT018
+            output = (
+                _read_chunks(process.stdout, write)
+                if write
+                else _read_lines(process.stdout, on_output, line_end)
             )
+            readers = [*map(asyncio.create_task, (output, _read_lines(process.stderr, keep_error)))]
+            helpers = [asyncio.create_task(feed(process, stdin))]
+            if not self.may_idle:
+                helpers.append(asyncio.create_task(watch_session(process.pid, what)))
             try:
+                for ended in asyncio.as_completed([*readers, *helpers]):
+                    await ended
+                    if all(reader.done() for reader in readers):
+                        break
                 await asyncio.gather(*readers)
             finally:
-                await cancel_and_wait(*readers)
+                await cancel_and_wait(*readers, *helpers)
             exit_code = await process.wait()
         if exit_code and errors and errors[-1].startswith("bwrap: "):
             raise StepFailed(f"The node can't start a sandbox ({errors[-1]}).")
@@ -219,6 +242,23 @@ def disk_full(folder: Path) -> DiskFull:
 def printable(line: bytes) -> str:
     """Return the start of a line that a program has written, without control characters."""
     return blank_unprintable(line[:_ERROR_LINE_BYTES_MAX].decode(errors="replace").strip())
+
+
+async def feed(process: Process, chunks: bytes | AsyncIterator[bytes]) -> None:
+    """Write a program's input, and then close it."""
+    assert process.stdin
+    with closing(process.stdin), suppress(ConnectionError):
+        if isinstance(chunks, bytes):
+            process.stdin.write(chunks)
+            return
+        async for data in chunks:
+            process.stdin.write(data)
+            await process.stdin.drain()
+
+
+async def _read_chunks(stream: asyncio.StreamReader, write: Write) -> None:
+    while data := await stream.read(PIPE_CHUNK_BYTES_MAX):
+        await write(data)
 
 
 async def _read_lines(stream: asyncio.StreamReader, on_line: OnLine, end: bytes = b"\n") -> None:

@@ -7,7 +7,7 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -15,7 +15,6 @@ from typing import NamedTuple
 from swarm import api
 from swarm.host.trees import file_sizes
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.volumes import Volumes
 
 # A volume whose files can't be listed in this time has an unknown size. That takes millions.
 WALK_TIMEOUT_S = 120.0
@@ -40,8 +39,12 @@ _UNMEASURED = _Size(math.nan, -math.inf, FIRST_INTERVAL_S / 2)
 
 
 class VolumeSizes:
-    def __init__(self, volumes: Volumes, clock: Callable[[], float] = time.monotonic) -> None:
-        self._volumes = volumes
+    def __init__(
+        self,
+        list_volumes: Callable[[], Awaitable[list[api.Volume]]],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._list_volumes = list_volumes
         self._clock = clock
         self._size_by_name: dict[str, _Size] = {}
         self._listed_names: set[str] = set()
@@ -69,23 +72,23 @@ class VolumeSizes:
         if not due:
             return
         with suppress(RuntimeFailed, RuntimeRefused, OSError):
-            on_disk = {volume.name for volume in await self._volumes.on_disk()}
-            for name in self._size_by_name.keys() - on_disk - {*wanted}:
+            # A volume with options is a mount of something else, such as a folder of the machine.
+            listed = await self._list_volumes()
+            on_disk = {
+                v.name: Path(v.mountpoint) for v in listed if v.driver == "local" and not v.options
+            }
+            for name in self._size_by_name.keys() - on_disk.keys() - {*wanted}:
                 del self._size_by_name[name]
             # Small volumes come first, so that they needn't wait for large ones.
             for name in sorted(due, key=lambda name: self._get_size(name).interval_s):
-                self._size_by_name[name] = await self._walk_volume(name, on_disk)
+                self._size_by_name[name] = await self._walk_volume(name, on_disk.get(name))
 
     def _get_size(self, name: str) -> _Size:
         return self._size_by_name.get(name, _UNMEASURED)
 
-    async def _walk_volume(self, name: str, on_disk: Collection[str]) -> _Size:
-        began_s, size_bytes = self._clock(), math.nan
-        with suppress(RuntimeFailed, RuntimeRefused, OSError):
-            volume = await self._volumes.inspect(name)
-            # A volume with options is a mount of something else, such as a folder of the machine.
-            is_own = name in on_disk and not volume.options
-            size_bytes = await self._measure_in_thread(Path(volume.mountpoint)) if is_own else None
+    async def _walk_volume(self, name: str, folder: Path | None) -> _Size:
+        began_s = self._clock()
+        size_bytes = await self._measure_in_thread(folder) if folder else None
         doubled_s = min(2 * self._get_size(name).interval_s, _USUAL_INTERVAL_S)
         interval_s = max(doubled_s, (self._clock() - began_s) / _WALK_SHARE)
         return _Size(size_bytes, began_s + interval_s, interval_s)

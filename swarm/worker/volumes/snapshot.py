@@ -10,34 +10,94 @@ import errno
 import math
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Collection, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
-from swarm import api
 from swarm.host.background import cancel_and_wait
+from swarm.images.room import is_disk_full_error, room_bytes
+from swarm.model.units import human_size
 from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.pauses import PauseFailed, Pauses
-from swarm.worker.volumes.barrier import Barrier
 from swarm.worker.volumes.changes import COPY, VOLUME
-from swarm.worker.volumes.folders import entry_name
-from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes
-from swarm.worker.volumes.sandbox import Sandbox, disk_full
+from swarm.worker.volumes.outcome import ReportProgress, StepFailed
+from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes, measure_volume
+from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
+from swarm.worker.volumes.scratch import report_growth, temporary_path
+from swarm.worker.volumes.store import entry_name
 
 # rsync exits with these codes if files have changed or vanished while it was reading them.
 _RSYNC_PARTIAL = (23, 24)
-# A part that waits for the others repeats its pass, but spends at most a fifth of its time on that.
-_REFRESH_S_MIN = 2.0
-_REFRESH_REST_FACTOR = 4
+_CLONING_FILE_SYSTEMS = ("xfs", "btrfs")
+_NO_COPY_HINT = (
+    "With the label swarm.snapshot.max-pause=0, a backup needs no second copy. That is fine for "
+    "files such as photos, but never for a database."
+)
 
 
 class Snapshot(NamedTuple):
     folder_by_volume: Mapping[str, Path]
     taken_at_ns: int
     paused_ns: int = 0
-    is_together: bool = True
+
+
+class SnapshotDriver(Protocol):
+    """A way to freeze the files of a generation. LXD's storage drivers are the model."""
+
+    def open_snapshot(
+        self, folder_by_volume: Mapping[str, Path], max_pause_s: float
+    ) -> AbstractAsyncContextManager[Snapshot]:
+        """Provide the volumes as killing all tasks at one instant would leave them.
+
+        The snapshot is deleted after the block. Raise StepFailed.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class CopyDriver(SnapshotDriver):
+    """Copies the volumes into the folder `work`, which works on every file system."""
+
+    work: Path
+    pauses: Pauses
+    progress: ReportProgress
+
+    @asynccontextmanager
+    async def open_snapshot(
+        self, folder_by_volume: Mapping[str, Path], max_pause_s: float
+    ) -> AsyncGenerator[Snapshot]:
+        async with temporary_path(self.work / "snapshot") as into:
+            async with self._watch_room(folder_by_volume.values()):
+                snapshot = await take_snapshot(folder_by_volume, into, self.pauses, max_pause_s)
+            yield snapshot
+
+    @asynccontextmanager
+    async def _watch_room(self, folders: Collection[Path]) -> AsyncGenerator[None]:
+        """Check that a snapshot fits, and report its progress during the block."""
+        used_bytes = sum([(await measure_volume(folder)).used_bytes for folder in folders])
+        if used_bytes > (room := room_bytes(self.work)) and not _may_clone(folders, self.work):
+            raise StepFailed(
+                f"The snapshot needs {human_size(used_bytes)}, but the node's disk has room for "
+                f"only {human_size(room)}. {_NO_COPY_HINT}"
+            )
+        try:
+            async with report_growth(self.work, "taking a snapshot", used_bytes, self.progress):
+                yield
+        except StepFailed as error:
+            if isinstance(error, DiskFull) or is_disk_full_error(str(error)):
+                text = f"The node's disk is too full for a copy. {_NO_COPY_HINT}"
+                raise StepFailed(text) from None
+            raise
+
+
+def _may_clone(folders: Iterable[Path], work: Path) -> bool:
+    """Return True if copies in `work` may share their blocks with one of the folders."""
+    return file_system_type(work.resolve()) in _CLONING_FILE_SYSTEMS and any(
+        folder.stat().st_dev == work.stat().st_dev for folder in folders
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,13 +131,11 @@ async def take_snapshot(
     into: Path,
     pauses: Pauses,
     max_pause_s: float,
-    barrier: Barrier | None = None,
 ) -> Snapshot:
     """Copy the volumes into the new folder `into`, which the caller must delete in any case.
 
     The copies hold what killing all tasks at one instant would leave. Otherwise raise StepFailed.
     """
-    barrier = barrier or Barrier()
     await asyncio.to_thread(into.mkdir, mode=0o700)
     copies = [
         FolderCopy(
@@ -89,23 +147,12 @@ async def take_snapshot(
         copy.folder.mkdir(parents=True)
         copy.work.mkdir(parents=True)
         await copy.make_pass(is_last=False)
-    refreshing = asyncio.create_task(_refresh_copies(copies))
-    try:
-        await barrier.request_stage(api.BACKUP_STAGE_PAUSE)
-    finally:
-        await cancel_and_wait(refreshing)
     try:
         async with pauses.pause_writers(folder_by_volume, max_pause_s) as pause:
             taken_at_ns = time.time_ns()
-            resuming = barrier.request_stage(api.BACKUP_STAGE_RESUME)
             # The pass continues after the pause has expired, to find out how long it takes.
             failure = await _make_last_passes(copies)
             is_late = not pause.remaining_s
-            if failure is None:
-                await asyncio.wait([resuming], timeout=min(pause.remaining_s, max_pause_s))
-            is_together = resuming.done() and resuming.result() and pause.remaining_s > 0
-            if not resuming.done():
-                barrier.request_stage(api.BACKUP_STAGE_UPLOAD)  # This withdraws the pause's id.
     except PauseFailed as error:
         raise StepFailed(str(error)) from None
     if is_late:
@@ -118,18 +165,7 @@ async def take_snapshot(
     if failure is not None:
         raise failure
     folders = {copy.name: copy.folder for copy in copies}
-    return Snapshot(folders, taken_at_ns, int(pause.seconds * 1e9), is_together)
-
-
-async def _refresh_copies(copies: list[FolderCopy]) -> None:
-    """Keep the last pass short. It makes up for a pass that has failed or was cancelled."""
-    took_s = 0.0
-    while True:
-        await asyncio.sleep(max(_REFRESH_S_MIN, _REFRESH_REST_FACTOR * took_s))
-        began_s = time.monotonic()
-        for copy in copies:
-            await copy.make_pass(is_last=False)
-        took_s = time.monotonic() - began_s
+    return Snapshot(folders, taken_at_ns, int(pause.seconds * 1e9))
 
 
 async def _make_last_passes(copies: list[FolderCopy]) -> StepFailed | None:

@@ -19,7 +19,6 @@ from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
 from swarm import api
-from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.images.reference import is_demo
@@ -49,7 +48,12 @@ from swarm.worker.runtime.docker.subpaths import Subpaths
 from swarm.worker.runtime.docker.volume_helper import VolumeHelper
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
-from swarm.worker.runtime.mounts import container_mounts, volume_names, volume_targets
+from swarm.worker.runtime.mounts import (
+    container_mounts,
+    make_volume_folders,
+    volume_names,
+    volume_targets,
+)
 from swarm.worker.runtime.oci import cgroup
 from swarm.worker.runtime.pauses import Freezer, PauseFailed, Pauses, between_pauses
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
@@ -95,7 +99,7 @@ class DockerRuntime(driver.Runtime):
         self._engine_networks = EngineNetworks(lambda: self._docker, identity.cluster_id)
         self._helper = VolumeHelper(lambda: self._docker, identity, self._provide_helper_image)
         self._subpaths = Subpaths(lambda: self._docker, identity, self._helper)
-        self._lock_by_volume = WeakValueDictionary[str, asyncio.Lock]()
+        self._volumes = DockerVolumes(lambda: self._docker, identity, scratch, self._helper)
         self._container_ids: dict[str, str] = {}
         self._started: dict[str, driver.Started] = {}
         # Maps a task ID to the start times of its latest health checks, which are already counted.
@@ -148,14 +152,7 @@ class DockerRuntime(driver.Runtime):
 
     @property
     def volumes(self) -> DockerVolumes:
-        return DockerVolumes(
-            self._docker, self._identity, self._scratch / "volumes", self._find_root
-        )
-
-    async def _find_root(self) -> Path:
-        if not self._data_folders:
-            await self.ping()
-        return self._data_folders[0]
+        return self._volumes
 
     @property
     def pauses(self) -> Pauses:
@@ -219,23 +216,21 @@ class DockerRuntime(driver.Runtime):
         Raise DockerError if Docker refuses.
         """
         shown = await self._docker.images.inspect(image)
-        # Make volume names unique per node, because nodes on one machine share a Docker daemon.
-        mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
+        mounts = container_mounts(run, shown.get("Config") or {})
         run = run.with_mounts(mounts)
-        self._written_volumes_by_task[run.task_id] = [
-            *writable_sources(mounts, api.MOUNT_TYPE_VOLUME),
-            *writable_sources(mounts, api.MOUNT_TYPE_BIND),
-        ]
-        async with AsyncExitStack() as locked:
-            # Docker fails if it fills an empty volume for two containers at once (moby#43068).
-            for name in sorted(set(volume_names(mounts))):
-                lock = self._lock_by_volume.setdefault(name, asyncio.Lock())
-                await locked.enter_async_context(lock)
+        written = writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
+        folders = writable_sources(mounts, api.MOUNT_TYPE_BIND)
+        self._written_volumes_by_task[run.task_id] = [*written, *folders]
+        await asyncio.to_thread(make_volume_folders, run)
+        run = self.volumes.bind_generations(run)
+        # Docker fails if it fills an empty volume for two containers at once (moby#43068).
+        async with self.volumes.lock_volumes(volume_names(run.container.mounts)):
             await self.volumes.check_options(run)
-            await self.volumes.create_on_podman(mounts)
-            await self.volumes.renew_moved(volume_names(mounts))
+            await self.volumes.create_on_podman(run.container.mounts)
             try:
                 config = await self._build_config(run, files, image)
+                # Docker's own list of mounts has other names, and lacks the volumes of subpaths.
+                config["Labels"][VOLUMES_LABEL] = " ".join(written)
                 await self._networks.create_networks(run, config)
                 async with self._engine_networks.provide(run, config):
                     await self._create_container(run, config)
@@ -255,9 +250,6 @@ class DockerRuntime(driver.Runtime):
         mounts = await self._subpaths.provide(run, image)
         mounts += await asyncio.to_thread(list_read_only_submounts, mounts)
         config = container_config(run.with_mounts(mounts), self._identity, files, image)
-        # Docker's own list of mounts doesn't name the volumes of subpaths.
-        written = writable_sources(run.container.mounts, api.MOUNT_TYPE_VOLUME)
-        config["Labels"][VOLUMES_LABEL] = " ".join(written)
         config["HostConfig"] |= limit_log(run.log_driver, self._default_log)
         if pids_limit := run.choose_pids_limit(cgroup.default_pids_limit()):
             config["HostConfig"]["PidsLimit"] = pids_limit
@@ -477,6 +469,7 @@ class DockerRuntime(driver.Runtime):
                 else:
                     break
             await self._subpaths.release(task_id)
+            await self.volumes.remove_bindings()
             await self._networks.release_task(task_id)
             if self._is_local:
                 await self._engine_networks.remove_unused()
@@ -622,7 +615,7 @@ class DockerRuntime(driver.Runtime):
         return measured
 
     async def measure_storage(self) -> driver.Storage:
-        return await self.images.measure_storage({v.name for v in await self.volumes.on_disk()})
+        return await self.images.measure_storage({v.name for v in await self.volumes.list()})
 
     @between_pauses
     async def exec(self, task_id: str, options: driver.ExecOptions) -> driver.ExecProcess:
@@ -660,7 +653,6 @@ class DockerRuntime(driver.Runtime):
             # A container that the user has started in Docker may still use the volume.
             with suppress(driver.RuntimeRefused):
                 await self.volumes.remove(volume.name)
-        await asyncio.to_thread(remove_tree, await self.volumes.find_spare_folder())
         async with engine_errors("remove the cluster's networks"):
             await self._engine_networks.remove_unused()
         await self.images.remove_added(await self.images.list_added())

@@ -11,8 +11,7 @@ import asyncio
 import os
 import stat
 import tarfile
-import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -22,7 +21,7 @@ from swarm import api
 from swarm.model.messages import copy_with
 from swarm.worker.runtime.docker.contents import DockerContents
 from swarm.worker.runtime.docker.podman import is_podman
-from swarm.worker.runtime.docker.volume_helper import VolumeHelper
+from swarm.worker.runtime.docker.volume_helper import VolumeHelper, pack_entry
 from swarm.worker.runtime.driver import Identity, PathNotFound, RuntimeRefused, TaskRun
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.oci.volume_mounts import LINK_LEADS_OUT, VolumeMounts, subpath_errors
@@ -129,20 +128,13 @@ async def _stat_subpath(helper: DockerContents, volume: Path, mount: api.Mount) 
                 path = Path((await helper.stat_path(str(path / name))).link_target or path / name)
             except PathNotFound:
                 if mount.bind_create_source:
-                    await helper.write_files(str(path), _pack_folder(name))
+                    await helper.write_files(str(path), pack_entry(name, tarfile.DIRTYPE))
                 path /= name
             if not path.is_relative_to(volume):
                 raise ValueError(LINK_LEADS_OUT)
         return await helper.stat_path(str(path))
     except PathNotFound:
         raise FileNotFoundError from None
-
-
-async def _pack_folder(name: str) -> AsyncIterator[bytes]:
-    """Yield an archive with one empty folder, which root owns and all can read."""
-    entry = tarfile.TarInfo(name)
-    entry.type, entry.mode, entry.mtime = tarfile.DIRTYPE, 0o755, int(time.time())
-    yield entry.tobuf() + bytes(2 * tarfile.BLOCKSIZE)
 
 
 def _list_references(mounts: Iterable[api.Mount]) -> Iterator[api.Mount]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import stat
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+import tarfile
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
@@ -72,6 +74,13 @@ class VolumeHelper:
 
     def _name(self, task_id: str) -> str:
         return f"swarm-volumes-{self.identity.cluster_id}-{task_id}"
+
+
+async def pack_entry(name: str, kind: bytes) -> AsyncIterator[bytes]:
+    """Yield an archive with one empty folder or file, which root owns and all can read."""
+    entry = tarfile.TarInfo(name)
+    entry.type, entry.mode, entry.mtime = kind, 0o755, int(time.time())
+    yield entry.tobuf() + bytes(2 * tarfile.BLOCKSIZE)
 
 
 async def _is_folder(contents: DockerContents, path: str) -> bool:

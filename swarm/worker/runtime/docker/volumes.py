@@ -5,47 +5,85 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+import tarfile
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
+from weakref import WeakValueDictionary
 
 from aiodocker import Docker, DockerError
 
 from swarm import api
+from swarm.model.messages import copy_with
 from swarm.model.volumes import is_anonymous_name, is_named_volume
 from swarm.worker.runtime.docker.contents import request_engine
 from swarm.worker.runtime.docker.errors import describe_error, engine_errors, raise_for_status
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.docker.outside_writers import is_outside, match_writers
 from swarm.worker.runtime.docker.podman import is_podman
+from swarm.worker.runtime.docker.volume_helper import VolumeHelper, pack_entry
 from swarm.worker.runtime.driver import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
-from swarm.worker.runtime.mounts import check_inherits_nothing, is_on_local_disk, volume_names
-from swarm.worker.runtime.volumes import Volumes, node_volume
+from swarm.worker.runtime.mounts import check_inherits_nothing, read_host_mounts, volume_names
+from swarm.worker.runtime.oci.rootfs import is_empty
+from swarm.worker.runtime.volumes import Volumes
+
+# A Docker volume with this label only binds a folder of a generation.
+_BINDING_LABEL = "swarm.binding"
 
 
 class DockerVolumes(Volumes):
     """The `Volumes` interface, backed by Docker's volumes.
 
-    Docker sets labels only when it creates a volume, so an existing volume can't be relabelled as
-    ours. Instead, the folder `adopted` has a marker file for each volume of another cluster that
-    one of our tasks has used. If several nodes share the engine, every volume needs such a marker.
-
-    Docker can't remove a volume while a stopped container refers to it. So a volume that has moved
-    to another node may stay as a name without a folder, and then counts as missing.
+    A volume in a generation gets a Docker volume that binds its folder, so that Docker fills it
+    with the image's files. That Docker volume lasts only as long as its containers.
     """
 
     def __init__(
-        self,
-        docker: Docker,
-        identity: Identity,
-        adopted: Path,
-        find_root: Callable[[], Awaitable[Path]],
+        self, docker: Callable[[], Docker], identity: Identity, scratch: Path, helper: VolumeHelper
     ) -> None:
-        self._find_root = find_root
-        self._docker = docker
+        self._get_docker = docker
         self._cluster_id = identity.cluster_id
         self._identity = identity
-        self._adopted = adopted
+        self._helper = helper
+        # Nodes may share an engine, and a node's id changes when it joins again.
+        self._node_mark = _digest(scratch)
+        self._lock_by_name = WeakValueDictionary[str, asyncio.Lock]()
+
+    @property
+    def _docker(self) -> Docker:
+        return self._get_docker()
+
+    @asynccontextmanager
+    async def lock_volumes(self, names: Iterable[str]) -> AsyncGenerator[None]:
+        """Keep other tasks from creating or removing these volumes during the block."""
+        async with AsyncExitStack() as locked:
+            for name in sorted(set(names)):
+                await locked.enter_async_context(
+                    self._lock_by_name.setdefault(name, asyncio.Lock())
+                )
+            yield
+
+    def bind_generations(self, run: TaskRun) -> TaskRun:
+        """Return the task with Docker's names and options for its volumes in generations."""
+        mounts = list(map(copy_with, run.container.mounts))
+        for mount in mounts:
+            if folder := run.folder_by_volume.get(mount.source):
+                # Docker keeps the options of an existing volume, so the name must imply them.
+                mount.source = f"{mount.source}.{_digest(folder)}"
+                mount.volume_options.update(type="none", o="bind", device=str(folder))
+                mount.volume_labels[_BINDING_LABEL] = self._node_mark
+        return run.with_mounts(mounts)
+
+    async def remove_bindings(self) -> None:
+        """Remove the Docker volumes of generations that no container uses. Their files stay."""
+        ours = f"{_BINDING_LABEL}={self._node_mark}"
+        for shown in await self._list_matching({"label": [ours], "dangling": ["true"]}):
+            async with self.lock_volumes([shown["Name"]]):
+                # If an engine has forgotten that it has mounted a volume, it deletes the files.
+                if Path(shown["Mountpoint"]) not in await asyncio.to_thread(read_host_mounts):
+                    with suppress(DockerError):
+                        await (await self._docker.volumes.get(shown["Name"])).delete()
 
     async def list(self) -> list[api.Volume]:
         ours = f"{CLUSTER_LABEL}={self._cluster_id}"
@@ -53,43 +91,28 @@ class DockerVolumes(Volumes):
             found = await self._list_matching({"label": [ours]})
             unused = await self._list_matching({"label": [ours], "dangling": ["true"]})
         names = {volume["Name"] for volume in unused}
-        return [_parse_volume(shown, in_use=shown["Name"] not in names) for shown in found]
+        own = (shown for shown in found if _BINDING_LABEL not in shown["Labels"])
+        return [_parse_volume(shown, in_use=shown["Name"] not in names) for shown in own]
 
     async def _list_matching(self, filters: dict[str, list[str]]) -> list[dict[str, Any]]:
         # aiodocker has no type annotations for its volume calls.
         answer = cast("dict[str, Any]", await self._docker.volumes.list(filters=filters))
-        found: list[dict[str, Any]] = answer["Volumes"] or []
-        return await asyncio.to_thread(lambda: [one for one in found if not _has_moved(one)])
+        return answer["Volumes"] or []
 
-    async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:
+    async def list_outside(self) -> Collection[str]:
         async with engine_errors("list volumes"):
-            found = await self._list_matching({} if names is None else {"name": [*names]})
-        return await asyncio.to_thread(self._on_disk, found, names)
-
-    def _on_disk(
-        self, found: list[dict[str, Any]], names: Collection[str] | None
-    ) -> list[api.NodeVolume]:
-        volumes: list[api.NodeVolume] = []
-        for shown in found:
-            name: str = shown["Name"]
-            labels: dict[str, str] = shown.get("Labels") or {}
-            # Docker's name filter is a pattern, so check for an exact match.
-            if names is not None and name not in names:
-                continue
-            if self._is_relevant(name, labels, asked_for=names is not None) and _is_local(shown):
-                volumes.append(node_volume(name, labels))
-        return volumes
-
-    def _is_relevant(self, name: str, labels: Mapping[str, str], *, asked_for: bool) -> bool:
-        owner = labels.get(CLUSTER_LABEL)
-        if owner is None and is_anonymous_name(name):
-            return False
-        if owner in (None, self._cluster_id) and not self._identity.shares_engine:
-            return True
-        if asked_for:
-            self._adopted.mkdir(parents=True, exist_ok=True)
-            (self._adopted / name).touch()
-        return (self._adopted / name).exists()
+            found = await self._list_matching({})
+        outside = [
+            volume
+            for shown in found
+            for volume in [_parse_volume(shown, in_use=False)]
+            if (shown.get("Labels") or {}).get(CLUSTER_LABEL) != self._cluster_id
+            and _BINDING_LABEL not in volume.labels
+            and not is_anonymous_name(volume.name)
+        ]
+        return await asyncio.to_thread(
+            lambda: [one.name for one in outside if _may_have_files(one)]
+        )
 
     async def remove(self, name: str) -> int | None:
         async with engine_errors(f"remove volume {name}"):
@@ -118,11 +141,6 @@ class DockerVolumes(Volumes):
                 outside = [one for one in await response.json() if is_outside(one, self._identity)]
         return await asyncio.to_thread(match_writers, names, outside, volumes) if outside else {}
 
-    async def find_spare_folder(self) -> Path:
-        # Docker would take a folder among its volumes for a volume, and `prune` would delete it.
-        node = hashlib.sha256(os.fsencode(self._adopted)).hexdigest()[:12]
-        return await self._find_root() / f"swarm-spare-{node}"
-
     async def inspect(self, name: str) -> api.Volume:
         async with engine_errors(f"inspect volume {name}"):
             try:
@@ -131,28 +149,17 @@ class DockerVolumes(Volumes):
             except DockerError as error:
                 if error.status != 404:
                     raise
-        folder = await self._find_root() / "volumes" / name / "_data"
-        return api.Volume(name=name, driver="local", mountpoint=str(folder))
+        return api.Volume(name=name, driver="local")
 
-    async def register(
-        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
-    ) -> None:
-        labels = {**labels, CLUSTER_LABEL: self._cluster_id}
-        config = {"Name": name, "Labels": labels, "DriverOpts": dict(options)}
-        async with engine_errors(f"create volume {name}"):
-            await self._docker.volumes.create(config)  # pyright: ignore[reportUnknownMemberType]
-            self._adopted.mkdir(parents=True, exist_ok=True)
-            (self._adopted / name).touch()
-
-    async def unregister(self, name: str) -> None:
-        async with engine_errors(f"remove volume {name}"):
-            try:
-                volume = await self._docker.volumes.get(name)
-                await volume.delete()
-            except DockerError as error:
-                if error.status not in (404, 409):
-                    raise
-            (self._adopted / name).unlink(missing_ok=True)
+    async def delete_folder(self, folder: Path) -> None:
+        # The engine deletes a folder if an archive has a file with its name.
+        parent = api.Mount(type=api.MOUNT_TYPE_BIND, source=str(folder.parent))
+        async with (
+            engine_errors(f"delete {folder}"),
+            self._helper.open_volumes(_digest(folder), [parent]) as (contents, paths),
+        ):
+            await contents.write_files(paths[0], pack_entry(folder.name, tarfile.REGTYPE))
+        await asyncio.to_thread(folder.unlink)
 
     async def check_options(self, run: TaskRun) -> None:
         """Raise RuntimeRefused if Docker would add a volume's options to a deployer's mount."""
@@ -175,21 +182,16 @@ class DockerVolumes(Volumes):
             # An existing volume stays as it is.
             await self._docker.volumes.create(config)  # pyright: ignore[reportUnknownMemberType]
 
-    async def renew_moved(self, names: Collection[str]) -> None:
-        """Give volumes that have moved to another node an empty folder, so that tasks can start."""
-        for name in names:
-            folder = await self._find_root() / "volumes" / name / "_data"
-            if _is_missing(folder):
-                folder.mkdir(mode=0o755)
+
+def _digest(path: Path) -> str:
+    return hashlib.sha256(os.fsencode(path)).hexdigest()[:12]
 
 
-def _has_moved(shown: Mapping[str, Any]) -> bool:
-    return shown["Driver"] == "local" and _is_missing(Path(shown["Mountpoint"]))
-
-
-def _is_missing(folder: Path) -> bool:
-    """Return True if a volume has no folder, and False if swarmd can't see Docker's files."""
-    return os.access(folder.parent, os.X_OK) and not os.path.lexists(folder)
+def _may_have_files(volume: api.Volume) -> bool:
+    with suppress(OSError):  # Only root can look.
+        if volume.driver == "local" and not volume.options:
+            return not is_empty(Path(volume.mountpoint))
+    return True
 
 
 def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> api.Volume:
@@ -203,7 +205,3 @@ def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> api.Volume:
         options=shown.get("Options") or {},
         in_use=in_use,
     )
-
-
-def _is_local(shown: Mapping[str, Any]) -> bool:
-    return shown["Driver"] == "local" and is_on_local_disk(shown.get("Options") or {})

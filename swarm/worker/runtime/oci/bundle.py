@@ -18,7 +18,7 @@ from swarm.model.volumes import clean_path
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.driver import LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.measured import is_unified
-from swarm.worker.runtime.mounts import find_host_mount
+from swarm.worker.runtime.mounts import find_host_mount, make_volume_folders
 from swarm.worker.runtime.oci import cgroup, user
 from swarm.worker.runtime.oci.container import (
     BindMount,
@@ -224,6 +224,7 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, rootfs: Path) -> list[BindM
     it.
     """
     binds: list[BindMount] = []
+    make_volume_folders(run)
     # Subpaths come last, because another mount may fill their volume with the image's files.
     for number, mount in sorted(enumerate(run.container.mounts), key=lambda m: m[1].volume_subpath):
         if mount.type == api.MOUNT_TYPE_BIND:
@@ -235,6 +236,7 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, rootfs: Path) -> list[BindM
         elif mount.type == api.MOUNT_TYPE_VOLUME:
             anonymous = inputs.directory / "volumes" / str(number)
             path = inputs.volumes / mount.source if mount.source else anonymous
+            path = run.folder_by_volume.get(mount.source, path)
             content = None if mount.volume_no_copy else resolve_inside(rootfs, mount.target)
             path = _provide_volume(run.task_id, mount, path, content, inputs.volume_mounts)
             binds.append(BindMount(str(path), mount.target, mount.read_only))

@@ -52,7 +52,7 @@ from swarm.worker.runtime.monitored.task_dir import NEVER, TaskDir
 from swarm.worker.runtime.mounts import (
     check_inherits_nothing,
     container_mounts,
-    volume_names,
+    own_volume_names,
     volume_targets,
 )
 from swarm.worker.runtime.oci import bundle, cgroup, execution
@@ -225,8 +225,8 @@ class OciRuntime(MonitoredRuntime):
                 {**record, "address": network.address, "netns": network.netns, "layers": names}
             )
 
-        with self._volumes.reserve_for(run.task_id, run.container.mounts):
-            mounts = await asyncio.to_thread(self._volumes.claim, run.container.mounts)
+        with self._volumes.reserve_for(run):
+            mounts = await asyncio.to_thread(self._volumes.claim, run)
             for given, completed in zip(run.container.mounts, mounts, strict=True):
                 check_inherits_nothing(run, given, dict(completed.volume_options))
             may_hang = any(mount.volume_options for mount in mounts)
@@ -365,9 +365,9 @@ class OciRuntime(MonitoredRuntime):
         return TaskSpace(size_bytes, (task.read_run() or {}).get("owns_volume", False))
 
     async def measure_storage(self) -> Storage:
-        folder, volumes = self._volumes.directory, await self._volumes.on_disk()
+        volumes = await self._volumes.list()
         sizes = await asyncio.to_thread(
-            lambda: {v.name: tree_bytes(folder / v.name) for v in volumes}
+            lambda: {v.name: tree_bytes(Path(v.mountpoint)) for v in volumes if not v.options}
         )
         return Storage(await asyncio.to_thread(self._images.measure_layers), sizes)
 
@@ -415,7 +415,7 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         "groups": list(run.container.groups),
         "command": main_command(run, image),
         "host_pid": run.container.host_pid,
-        "volumes": volume_names(run.container.mounts),
+        "volumes": own_volume_names(run),
         "targets": volume_targets(run.container.mounts),
         "written_volumes": writable_sources(run.container.mounts, api.MOUNT_TYPE_VOLUME),
         "owns_volume": any(

@@ -13,14 +13,13 @@ import socket
 import subprocess
 import tarfile
 import threading
-from collections.abc import Collection, Generator, Mapping
+from collections.abc import Generator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
 from swarm import api
-from swarm.model.volumes import binds_folder
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.driver import Identity, RuntimeRefused
 from swarm.worker.runtime.monitored.contents import copier_command
@@ -39,10 +38,6 @@ _MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
 # A volume contains this file while it is being filled with the image's files.
 _COPYING = ".swarm-copying"
 LINK_LEADS_OUT = "a link leads out of the volume. Replace it with a relative link."
-# This file is next to the mount point of a subpath, and says how to mount the subpath again.
-_ORIGIN = "origin.json"
-# This file is beside the mount point of a volume that binds a folder, and has its options.
-_BIND = "bind.json"
 _THREADS_MAX = 32
 # Maps each word of `o` that is a flag of mount(2) to its bit. Other words go to the file system.
 _FLAG_BY_WORD = {
@@ -96,8 +91,6 @@ class VolumeMounts:
                     unmount(target)  # Running containers keep their own copy of a stale mount.
                     target.mkdir(exist_ok=True)
                     _mount_device(options, target)
-                if binds_folder(options):
-                    (folder / _BIND).write_text(json.dumps(options))
                 _fill_if_empty(target, content)
             except (OSError, ValueError, RecursionError) as error:
                 # The message leaves out `o`, which can contain a password.
@@ -124,34 +117,10 @@ class VolumeMounts:
             self._add_user(folder, task_id)
             if target not in read_host_mounts():
                 subpath, create = volume.volume_subpath, volume.bind_create_source
-                (folder / _ORIGIN).write_text(json.dumps([str(root), subpath, create]))
                 _bind_subpath(root, subpath, target, create=create)
             if target.is_dir():
                 _fill_if_empty(target, content)
         return target
-
-    def rebind(self, folders: Collection[Path]) -> None:
-        """Mount these folders and their subpaths again, because they have been replaced.
-
-        If a subpath is missing now, its task can't start, unless the mount may create it.
-        """
-        roots = set(folders)
-        for record in list(self._directory.glob(f"*/{_BIND}")):
-            target = record.with_name("data")
-            with self._lock_of(record.parent), suppress(OSError, ValueError):
-                options = json.loads(record.read_text())
-                if Path(options["device"]).resolve() in folders:
-                    roots.add(target.resolve())
-                    unmount(target)
-                    _mount_device(options, target)
-        for origin in list(self._directory.glob(f"*/{_ORIGIN}")):
-            target = origin.with_name("data")
-            with self._lock_of(origin.parent), suppress(OSError, ValueError, RecursionError):
-                root, subpath, create = json.loads(origin.read_text())
-                if Path(root).resolve() in roots:
-                    unmount(target)
-                    _remove_mount_point(target)
-                    _bind_subpath(Path(root), subpath, target, create=create)
 
     def is_user(self, task_id: str) -> bool:
         """Return True if the task has a mounted volume. This doesn't block."""
@@ -168,8 +137,6 @@ class VolumeMounts:
                 with self._lock, suppress(OSError):  # Only empty folders can be removed.
                     user.parent.rmdir()
                     _remove_mount_point(folder / "data")
-                    for name in (_ORIGIN, _BIND):
-                        (folder / name).unlink(missing_ok=True)
                     folder.rmdir()
                     self._directory.rmdir()
 

@@ -1,4 +1,4 @@
-"""The oci runtime's volumes, each stored as a folder with a JSON ownership record beside it."""
+"""The oci runtime's own volumes. Each is a folder with a JSON ownership record beside it."""
 
 from __future__ import annotations
 
@@ -8,23 +8,22 @@ import json
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from swarm import api
-from swarm.host.disk import make_folder, write_durably
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.images.layout import replace_file
 from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.messages import copy_with
 from swarm.model.volumes import is_named_volume
-from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskRun
+from swarm.worker.runtime.mounts import own_volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
 from swarm.worker.runtime.oci.rootfs import is_empty
-from swarm.worker.runtime.volumes import Volumes, node_volume
+from swarm.worker.runtime.volumes import Volumes
 
 
 class OciVolumes(Volumes):
@@ -52,16 +51,16 @@ class OciVolumes(Volumes):
         self._leftovers = [*directory.glob(".*.gone")]
 
     @contextmanager
-    def reserve_for(self, task_id: str, mounts: Sequence[api.Mount]) -> Generator[None]:
+    def reserve_for(self, run: TaskRun) -> Generator[None]:
         """Protect a task's volumes from removal while its container is being created."""
-        self._reserved[task_id] = volume_names(mounts)
+        self._reserved[run.task_id] = own_volume_names(run)
         try:
             yield
         finally:
-            del self._reserved[task_id]
+            del self._reserved[run.task_id]
 
-    def claim(self, mounts: Sequence[api.Mount]) -> tuple[api.Mount, ...]:
-        """Record that the named volumes in `mounts` belong to this cluster, and return the mounts.
+    def claim(self, run: TaskRun) -> tuple[api.Mount, ...]:
+        """Record that the task's volumes outside generations are ours, and return its mounts.
 
         A mount without options gets those with which its volume last worked. Raise RuntimeRefused
         if a mount's options would hide the files of a local volume.
@@ -69,12 +68,12 @@ class OciVolumes(Volumes):
         Call this blocking method before creating the volumes, so that a crash can't leave one
         without an owner.
         """
-        completed = tuple(map(copy_with, mounts))
-        named = list(filter(is_named_volume, completed))
+        completed = tuple(map(copy_with, run.container.mounts))
+        named = [m for m in completed if m.source in own_volume_names(run)]
         for mount in named:
             self._check_hides_nothing(mount)
-        self.directory.mkdir(parents=True, exist_ok=True)
         for mount in named:
+            self.directory.mkdir(parents=True, exist_ok=True)
             with self._claiming:
                 record = self._claim_volume(mount)
             if not mount.volume_options:
@@ -110,27 +109,20 @@ class OciVolumes(Volumes):
                         record["options"] = dict(mount.volume_options)
                         replace_file(self._record_path(mount.source), json.dumps(record).encode())
 
-    def _own_volumes(
-        self, names: Collection[str] | None = None
-    ) -> list[tuple[Path, dict[str, Any]]]:
-        """Read this cluster's volumes and their metadata from disk, sorted by name."""
-        if not self.directory.is_dir():
-            return []
-        named = self.directory.iterdir() if names is None else map(self.directory.joinpath, names)
-        found = [path for path in named if VOLUME_NAME.fullmatch(path.name) and path.is_dir()]
-        records = [(path, self._read_record(path.name)) for path in sorted(found)]
-        return [(path, record) for path, record in records if self._is_ours(record)]
+    def _list_folders(self) -> list[Path]:
+        found = self.directory.iterdir() if self.directory.is_dir() else ()
+        return sorted(path for path in found if VOLUME_NAME.fullmatch(path.name) and path.is_dir())
 
-    async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:
-        def read() -> list[api.NodeVolume]:
-            return [
-                node_volume(path.name, record.get("labels", {}))
-                for path, record in self._own_volumes(names)
-                if is_on_local_disk(record.get("options", {}))
-            ]
+    async def list_outside(self) -> Collection[str]:
+        def has_data(path: Path) -> bool:
+            record = self._read_record(path.name)
+            is_outside = record.get("cluster_id") != self._cluster_id
+            return is_outside and ("options" in record or not is_empty(path))
 
         try:
-            return await asyncio.to_thread(read)
+            return await asyncio.to_thread(
+                lambda: [path.name for path in self._list_folders() if has_data(path)]
+            )
         except OSError as error:
             raise RuntimeFailed(f"cannot list volumes: {error}") from None
 
@@ -149,7 +141,8 @@ class OciVolumes(Volumes):
                 options=record.get("options", {}),
                 in_use=path.name in used,
             )
-            for path, record in self._own_volumes()
+            for path in self._list_folders()
+            if self._is_ours(record := self._read_record(path.name))
         ]
 
     async def remove(self, name: str) -> int | None:
@@ -190,33 +183,11 @@ class OciVolumes(Volumes):
                 await asyncio.to_thread(_delete_folder, self._leftovers.pop())
             return freed
 
-    async def find_spare_folder(self) -> Path:
-        return self.directory / ".spare"
-
     async def inspect(self, name: str) -> api.Volume:
         folder = self.directory / name
         record = await asyncio.to_thread(lambda: self._read_record(name) if folder.exists() else {})
         options = record.get("options", {})
         return api.Volume(name=name, driver="local", mountpoint=str(folder), options=options)
-
-    async def register(
-        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
-    ) -> None:
-        def write_record() -> None:
-            make_folder(self.directory)
-            with self._claiming:
-                record = self._claim_volume(api.Mount(source=name, volume_labels=labels))
-                record |= {"options": dict(options)} if options else {}
-                write_durably(self._record_path(name), json.dumps(record).encode())
-                if options:
-                    make_folder(self.directory / name)
-
-        await asyncio.to_thread(write_record)
-
-    async def unregister(self, name: str) -> None:
-        with suppress(OSError):
-            (self.directory / name).rmdir()  # A volume with options has an empty folder.
-        self._record_path(name).unlink(missing_ok=True)
 
     def _in_use(self) -> dict[str, list[str]]:
         users = self._users()

@@ -1,0 +1,132 @@
+"""Completes a generation that the managers have put in force (docs/design/data.md).
+
+There is no way back. Each change sees from the disk whether it is done, so it survives a crash.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from pathlib import Path
+
+from swarm import api
+from swarm.host.disk import fsync_folder, write_durably
+from swarm.host.uninterrupted import finish_in_thread
+from swarm.model.messages import copy_with
+from swarm.worker.core.generations import list_ancestor_ids
+from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.volumes import places
+from swarm.worker.volumes.changes import COPY, VOLUME
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.passes import RSYNC_FLAGS
+from swarm.worker.volumes.programs import find_program
+from swarm.worker.volumes.sandbox import Sandbox
+from swarm.worker.volumes.store import Store
+
+# This file of a generation has the id of the older one that gets the replaced folders.
+_KEEPER = ".keeper"
+_CLEAR_FIRST = (
+    f"find {COPY} -mindepth 1 -maxdepth 1 ! -name '{places.SPARE_PREFIX}*' -exec rm -rf {{}} + "
+    '&& exec "$@"'
+)
+
+
+async def store_manifest(store: Store, manifest: api.Dataset) -> None:
+    """Perform the effect StoreManifest."""
+    key = manifest.generation.id
+    await finish_in_thread(store.write_manifest, manifest)
+    if (await asyncio.to_thread(store.read_generation, key)).is_complete:
+        return
+    await finish_in_thread(_take_folders, store, manifest)
+    if copies := await asyncio.to_thread(_list_copies, store, manifest):
+        keeper_id = await finish_in_thread(_choose_keeper, store, manifest, copies)
+        for volume in copies:
+            await _put_in_place(store, key, keeper_id, volume)
+    await finish_in_thread(store.mark_complete, key)
+
+
+def _take_folders(store: Store, manifest: api.Dataset) -> None:
+    for name, source_id in manifest.generation.takes.items():
+        source = store.data_of(source_id, name).parent
+        if os.path.lexists(source):
+            _rename(source, store.data_of(manifest.generation.id, name).parent)
+
+
+def _list_copies(store: Store, manifest: api.Dataset) -> list[api.DatasetVolume]:
+    """Return the volumes whose files are in the generation, but belong at a path of the node."""
+    return [
+        volume
+        for volume in manifest.volumes
+        if places.path_of(volume)
+        and os.path.lexists(store.data_of(manifest.generation.id, volume.name).parent)
+    ]
+
+
+def _choose_keeper(store: Store, manifest: api.Dataset, copies: list[api.DatasetVolume]) -> str:
+    """Return the id of the generation that gets the replaced folders, and never change it.
+
+    That is the previous one. If the node doesn't have it, a retired one is made up.
+    """
+    key = manifest.generation.id
+    if (record := store.folder_of(key) / _KEEPER).exists():
+        return record.read_text()
+    keeper_id = next(iter(list_ancestor_ids(manifest.generation)), key)
+    previous, names, _ = store.read_generation(keeper_id)
+    listed = {volume.name for volume in previous.volumes} if previous else set[str]()
+    if any(volume.name not in listed - names for volume in copies):
+        keeper_id = hashlib.sha256(key.encode()).hexdigest()[: len(key)]
+        made_up = api.Dataset(volumes=copies, owner=manifest.owner)
+        made_up.generation.MergeFrom(
+            api.Generation(id=keeper_id, origin="replaced folders", is_retired=True)
+        )
+        made_up.generation.created_at_ns = manifest.generation.created_at_ns
+        store.write_manifest(copy_with(made_up, id=manifest.id, node_id=manifest.node_id))
+        store.mark_complete(keeper_id)
+    write_durably(record, keeper_id.encode())
+    return keeper_id
+
+
+async def _put_in_place(store: Store, key: str, keeper_id: str, volume: api.DatasetVolume) -> None:
+    """Move a folder's files to the keeper, and give the folder the generation's copy."""
+    copy = store.data_of(key, volume.name)
+    if not copy.parent.is_dir():
+        raise StepFailed(f"The disk with {copy.parent.readlink()} is missing. Mount it again.")
+    folder = await asyncio.to_thread(Path(places.path_of(volume)).resolve)
+    if copy.exists():
+        await asyncio.to_thread(places.check_no_mount_inside, volume.name, folder)
+        top = await asyncio.to_thread(places.find_top, folder)
+        can_rename = folder != top == await asyncio.to_thread(places.find_top, copy)
+        if folder.exists():
+            kept = await finish_in_thread(store.make_entry, keeper_id, volume.name, folder)
+            if can_rename:
+                await finish_in_thread(_rename, folder, kept)
+            elif not kept.exists():
+                await _copy_folder(folder, partial := kept.with_name("partial"), keeps_reserve=True)
+                await finish_in_thread(_rename, partial, kept)
+        await finish_in_thread(folder.parent.mkdir, parents=True, exist_ok=True)
+        if can_rename:
+            await finish_in_thread(_rename, copy, folder)
+        else:
+            await _copy_folder(copy, folder, keeps_reserve=False)
+    await store.remove(key, volume.name)
+
+
+def _rename(source: Path, target: Path) -> None:
+    source.rename(target)
+    fsync_folder(target.parent)
+    fsync_folder(source.parent)
+
+
+async def _copy_folder(source: Path, target: Path, *, keeps_reserve: bool) -> None:
+    """Replace the files in `target` durably. A mount point needs this, as it can't be renamed."""
+    await finish_in_thread(target.mkdir, exist_ok=True)
+    fills = [target] if keeps_reserve else []
+    sandbox = Sandbox({VOLUME: source}, {COPY: target}, fills=fills, is_urgent=True)
+    rsync = [find_program("rsync"), *RSYNC_FLAGS, f"--exclude=/{places.SPARE_PREFIX}*"]
+    command = ["sh", "-c", _CLEAR_FIRST, "sh", *rsync, f"{VOLUME}/", f"{COPY}/"]
+    exit_code, errors = await sandbox.run(command)
+    if exit_code:
+        reason = errors[0] if errors else f"exit code {exit_code}"
+        raise StepFailed(f"Can't copy {source} to {target}: {reason}")
+    await asyncio.to_thread(sync_file_system, target)

@@ -1,0 +1,244 @@
+"""The generations on this node's disk (docs/design/data.md).
+
+The store's folder has these paths:
+
+    GENERATION/.manifest      the dataset's row, once the managers have put the generation in force
+    GENERATION/.complete      exists once the generation has taken over its folders
+    GENERATION/NAME/_data     a volume's files
+    TRANSFER/                 a transfer's snapshot, and restic's own files
+    .tmp-*                    folders that are being deleted, or that nothing needs after a restart
+
+A node's folder, or a volume that binds one, keeps its files at its own path. It has an entry here
+only while a restored copy waits, or after its files were replaced. NAME is then in URL encoding,
+and may be a link to a folder on the same disk as that path.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import os
+import re
+import secrets
+import shutil
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+from google.protobuf.message import DecodeError
+
+from swarm import api
+from swarm.host.background import Background
+from swarm.host.disk import fsync_folder, make_folder, write_durably
+from swarm.host.trees import remove_tree, tree_bytes
+from swarm.host.uninterrupted import finish_in_thread
+from swarm.model.volumes import is_folder
+from swarm.worker.core.events import StoredGeneration
+from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.volumes import Volumes
+from swarm.worker.volumes import places
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.sandbox import check_root
+
+log = logging.getLogger(__name__)
+
+# The store has this name in the agent's state folder.
+STORE_FOLDER = "generations"
+# Tasks own this folder. Its parent is swarmd's, so that swarmd can rename it without being root.
+DATA = "_data"
+_MANIFEST, _COMPLETE, _TEMPORARY = ".manifest", ".complete", ".tmp-"
+_NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}")
+_FILE_NAME_LENGTH_MAX = 255
+
+
+class Store:
+    """Methods raise StepFailed, the runtime's errors, or the errors of `swarm.host.disk`."""
+
+    def __init__(self, root: Path, identity: Identity, volumes: Volumes) -> None:
+        self.root = root.absolute()
+        self._volumes = volumes
+        mark = router_mark(identity.cluster_id, identity.node_id)
+        self._memory = Path(f"/run/swarm-transfers-{mark}")
+        self._deleting = Background()
+        # Deletions run one at a time, to leave threads free for starting tasks.
+        self._delete_lock = asyncio.Lock()
+
+    def start(self) -> None:
+        """Finish the deletions that an earlier agent has begun."""
+        for folder in self.root.glob(f"{_TEMPORARY}*"):
+            self._deleting.spawn(self._delete_quietly(folder))
+
+    async def close(self) -> None:
+        await self._deleting.cancel()
+        shutil.rmtree(self._memory, ignore_errors=True)
+
+    def folder_of(self, key: str) -> Path:
+        """Return the folder of a generation or a transfer."""
+        return self.root / check_name(key)
+
+    def data_of(self, generation_id: str, name: str) -> Path:
+        """Return where a generation stores the files of a volume or folder."""
+        return self.folder_of(generation_id) / entry_name(name) / DATA
+
+    def list_generations(self) -> dict[str, StoredGeneration]:
+        """Map the id of each generation and transfer to what its folder has. This call blocks."""
+        found = {path.name: StoredGeneration() for path in _list_folder(self._memory)}
+        for folder in _list_folder(self.root):
+            try:
+                found[folder.name] = self.read_generation(folder.name)
+            except (DecodeError, NotADirectoryError):
+                # Without its manifest, the generation would look like unfinished work.
+                log.warning("%s is damaged, so the node leaves it alone.", folder)
+        return found
+
+    def read_generation(self, generation_id: str) -> StoredGeneration:
+        folder = self.folder_of(generation_id)
+        try:
+            manifest = api.Dataset.FromString((folder / _MANIFEST).read_bytes())
+        except FileNotFoundError:
+            return StoredGeneration()
+        # A link counts even if its disk isn't mounted now.
+        entries = (one for one in _list_folder(folder) if one.is_symlink() or (one / DATA).exists())
+        names = frozenset(unquote(entry.name) for entry in entries)
+        return StoredGeneration(manifest, names, (folder / _COMPLETE).exists())
+
+    def write_manifest(self, manifest: api.Dataset) -> None:
+        """Store a manifest durably. An unchanged one needs no room on the disk."""
+        folder, data = self.folder_of(manifest.generation.id), manifest.SerializeToString()
+        with suppress(FileNotFoundError, DecodeError):
+            if api.Dataset.FromString((folder / _MANIFEST).read_bytes()) == manifest:
+                return
+        make_folder(folder)
+        write_durably(folder / _MANIFEST, data)
+
+    def mark_complete(self, generation_id: str) -> None:
+        write_durably(self.folder_of(generation_id) / _COMPLETE, b"")
+
+    def make_entry(self, generation_id: str, name: str, near: Path | None = None) -> Path:
+        """Create the parent of `data_of`, and return that path. This call blocks.
+
+        With `near`, the path can be renamed to that folder, unless that is a mount point.
+        """
+        data = self.data_of(generation_id, name)
+        entry = data.parent
+        make_folder(entry.parent)
+        top = places.find_top(near or entry)
+        # Tasks can reach every other place on the disk of a mount point.
+        if not os.path.lexists(entry) and top not in (near, places.find_top(entry)):
+            digest = hashlib.sha256(os.fsencode(entry)).hexdigest()[:12]
+            entry.symlink_to(top / f"{places.SPARE_PREFIX}{digest}")
+            fsync_folder(entry.parent)
+        if not entry.is_symlink():
+            make_folder(entry)
+            return data
+        if not os.path.lexists(entry.readlink()):
+            make_folder(entry.readlink())
+        places.check_private(entry.readlink())
+        return data
+
+    async def make_work_folder(self, transfer_id: str) -> Path:
+        """Return a folder on the volumes' file system, which lasts as long as the transfer."""
+        check_root()
+        await finish_in_thread(make_folder, work := self.folder_of(transfer_id))
+        return work
+
+    def make_memory_folder(self, transfer_id: str, name: str) -> Path:
+        """Return a folder for small files, which works on a full disk and is lost in a reboot."""
+        return self._make_in_memory(Path(check_name(transfer_id), check_name(name)))
+
+    def _make_in_memory(self, path: Path) -> Path:
+        check_root()
+        self._memory.mkdir(mode=0o700, exist_ok=True)
+        (self._memory / path).mkdir(parents=True, exist_ok=True)
+        return self._memory / path
+
+    @contextmanager
+    def use_socket_folder(self) -> Generator[Path]:
+        """Yield an empty folder in memory, and delete it afterwards."""
+        folder = self._make_in_memory(Path(_name_temporary()))
+        try:
+            yield folder
+        finally:
+            self._delete_from_memory(folder.name)
+
+    @contextmanager
+    def use_temporary_folder(self) -> Generator[Path]:
+        """Yield an empty folder on the disk, and delete it afterwards."""
+        make_folder(folder := self.root / _name_temporary())
+        try:
+            yield folder
+        finally:
+            self._deleting.spawn(self._delete_quietly(folder))
+
+    def _delete_from_memory(self, name: str) -> None:
+        shutil.rmtree(self._memory / name, ignore_errors=True)
+        with suppress(OSError):
+            self._memory.rmdir()
+
+    def remove(self, key: str, name: str = "") -> asyncio.Task[int | None]:
+        """Remove a generation or one of its volumes. The task deletes the files, and counts them.
+
+        The rename ensures that nobody uses a half-deleted folder, even after a crash.
+        """
+        folder = self.data_of(key, name).parent if name else self.folder_of(key)
+        trash = self.root / _name_temporary()
+        if not name:
+            self._delete_from_memory(key)
+        if os.path.lexists(folder):
+            folder.rename(trash)
+            fsync_folder(folder.parent)
+        return self._deleting.spawn(self._delete_quietly(trash))
+
+    async def _delete_quietly(self, trash: Path) -> int | None:
+        try:
+            async with self._delete_lock:
+                freed_bytes = await asyncio.to_thread(_delete_with_spares, trash)
+                if await asyncio.to_thread(os.path.lexists, trash):
+                    await self._volumes.delete_folder(trash)
+                    return None
+        except (OSError, RuntimeFailed, RuntimeRefused) as error:
+            log.warning("%s can't be deleted: %s", trash, error)
+            return None
+        return freed_bytes
+
+
+def check_name(name: str) -> str:
+    """Return the name, or raise StepFailed if it could lead out of a folder."""
+    if not _NAME.fullmatch(name):
+        raise StepFailed(f"{name[:80]!r} is not a valid name.")
+    return name
+
+
+def entry_name(name: str) -> str:
+    """Return the file name for the copy of a volume or folder, or raise StepFailed."""
+    if not is_folder(name):
+        return check_name(name)
+    if len(entry := quote(name, safe="")) > _FILE_NAME_LENGTH_MAX:
+        raise StepFailed(f"The path {name} is too long for backups. Use a shorter link to it.")
+    return entry
+
+
+def _name_temporary() -> str:
+    return f"{_TEMPORARY}{secrets.token_hex(8)}"
+
+
+def _delete_with_spares(trash: Path) -> int:
+    """Delete a generation or an entry, with its folders on other disks. Return the bytes freed."""
+    links = [trash] if trash.is_symlink() else filter(Path.is_symlink, _list_folder(trash))
+    spares = [one for one in map(Path.readlink, links) if one.name.startswith(places.SPARE_PREFIX)]
+    freed_bytes = 0
+    for folder in (*filter(places.is_private, spares), trash):
+        freed_bytes += tree_bytes(folder)
+        remove_tree(folder)
+    return freed_bytes
+
+
+def _list_folder(folder: Path) -> list[Path]:
+    """Return a folder's entries, except the hidden ones. A missing folder has none."""
+    try:
+        return [path for path in folder.iterdir() if not path.name.startswith(".")]
+    except FileNotFoundError:
+        return []
