@@ -36,14 +36,17 @@ from swarm.worker.runtime.driver import (
     Identity,
     LogQuery,
     PathNotFound,
+    PathsDeclared,
     Port,
     Runtime,
     RuntimeFailed,
     RuntimeRefused,
+    RunVolume,
     TaskFile,
     TaskRun,
 )
 from swarm.worker.runtime.measured import CGROUPS, is_unified, read_group
+from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.runtime.oci import devices
 from swarm.worker.runtime.oci.cgroup import DEPLOYERS_GROUP, default_pids_limit
 from swarm.worker.runtime.oci.runtime import OciRuntime
@@ -216,7 +219,7 @@ async def test_tmpfs_volume_is_shared_until_its_last_task_is_gone(runtime: Runti
     script = "cat /v/file; grep ' /v ' /proc/mounts"
     content, mounted = await run_to_end(runtime, sh("t2", script, mounts=mounts))
     assert (content, b"size=64k" in mounted, b"noexec" in mounted) == (b"hi", True, True)
-    assert await runtime.volumes.on_disk(["shared"]) == []
+    assert not is_on_local_disk((await runtime.volumes.inspect("shared")).options)
     await runtime.remove("t2")
     assert await run_to_end(runtime, sh("t3", "ls /v", mounts=mounts)) == [b"file"]
     await runtime.remove("t3")
@@ -226,21 +229,21 @@ async def test_tmpfs_volume_is_shared_until_its_last_task_is_gone(runtime: Runti
     await runtime.volumes.remove("shared")
 
 
-async def test_an_anonymous_volume_stays_with_its_slot(
+async def test_unnamed_volume_stays_in_its_generation(
     node: Node, runtime: DockerRuntime | OciRuntime, tmp_path: Path
 ):
     await asyncio.to_thread(write_database_image, tmp_path / "image.tar")
     await runtime.images.load(tmp_path / "image.tar")
 
-    async def ran(task_id: str, script: str, slot: int | None) -> list[bytes]:
-        run = sh(task_id, script, slot=slot).with_image(DATABASE)
-        names = [*await runtime.prepare(run)]
-        assert len(names) == (slot is not None)
-        assert [*await runtime.prepare(run)] == names
-        if slot is not None:
-            wanted = api.NodeVolume(name=names[0], service_id="s1", slot=slot)
-            assert await runtime.volumes.on_disk(names) == [wanted]
-            assert wanted in await runtime.volumes.on_disk()
+    async def ran(task_id: str, script: str, key: str | None) -> list[bytes]:
+        run = sh(task_id, script, has_scratch_volumes=not key).with_image(DATABASE)
+        if key:
+            with pytest.raises(PathsDeclared, match="/data"):
+                await runtime.prepare(run)
+            volume = RunVolume("db.data", "/data", key, folder=str(tmp_path / key / "_data"))
+            run = dataclasses.replace(run, volumes=(volume,))
+        for _ in range(2):
+            assert await runtime.prepare(run) == ({"db.data": "/data"} if key else {})
         await runtime.start(task_id)
         await runtime.wait(task_id)
         said = [data for _, data in await output(runtime, task_id)]
@@ -248,18 +251,14 @@ async def test_an_anonymous_volume_stays_with_its_slot(
         return said
 
     before = await engine_volumes(runtime)
-    first = await ran("t1", "cat /data/*; rm /data/*; echo kept > /data/rows", 1)
+    first = await ran("t1", "cat /data/*; rm /data/*; echo kept > /data/rows", "g1")
     assert first == [b"once\n"]
-    assert await ran("t2", "cat /data/*", 1) == [b"kept\n"]
-    assert await ran("t3", "cat /data/*; echo kept > /data/rows", 2) == [b"once\n"]
+    assert await ran("t2", "cat /data/*", "g1") == [b"kept\n"]
+    assert await ran("t3", "cat /data/*; echo kept > /data/rows", "g2") == [b"once\n"]
     assert await ran("job", "cat /data/*; echo kept > /data/rows", None) == [b"once\n"]
     assert await ran("job", "cat /data/*", None) == [b"once\n"]
 
-    made = await runtime.volumes.list()
-    assert [dict(volume.labels)["swarm.slot"] for volume in made] in (["1", "2"], ["2", "1"])
-    for volume in made:
-        await runtime.volumes.remove(volume.name)
-    assert await runtime.volumes.on_disk([volume.name for volume in made]) == []
+    assert (tmp_path / "g1/_data/rows").read_text() == "kept\n"
     assert await engine_volumes(runtime) == before
 
 

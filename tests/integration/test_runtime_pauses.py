@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,7 +19,7 @@ from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.driver import ExecOptions, HealthStatus, Identity, RuntimeConfig
 from swarm.worker.runtime.pauses import PauseFailed
 from swarm.worker.runtime.select import driver_class
-from swarm.worker.volumes.folders import Folders
+from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.snapshot import take_snapshot
 from tests.support.agent.runtimes import make_run
@@ -186,9 +187,8 @@ async def test_writer_is_outside_for_another_cluster(node: Node, tmp_path: Path)
         async with node.pause():
             found = await other.volumes.find_outside_writers(names)
         assert found == dict.fromkeys(names, f"{node.volume}.writer")
+        inventory = Inventory(Mock(), other.volumes, Mock(), tmp_path)
         with pytest.raises(StepFailed, match="not part of the cluster"):
-            await Folders(other, identity, tmp_path).install(
-                api.VolumeStep(transfer_id="t1", volumes=[node.volume])
-            )
+            await inventory.check_no_outside_writer({node.volume: node.folder})
         await node.runtime.kill("writer")
         assert not await other.volumes.find_outside_writers(names)

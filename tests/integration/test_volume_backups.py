@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import shutil
 import subprocess
+import tarfile
 from collections.abc import AsyncGenerator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -115,3 +118,25 @@ async def test_odd_files_survive_a_backup_and_a_restore(volume: Path, tmp_path: 
     assert describe_tree(volume) == expected
     steps.run_plain_restic("restore", "latest", "--target", tmp_path / "plain")
     assert describe_tree(tmp_path / "plain/volumes/data") == expected
+
+
+async def test_file_or_folder_comes_out_of_a_backup(volume: Path, tmp_path: Path):
+    async def dump(path: str) -> dict[str, bytes | int]:
+        """Map each file to its contents, and each folder to its mode."""
+        chunks: list[bytes] = []
+        await steps.open_restic().dump(
+            backup.id, "data", path, AsyncMock(side_effect=chunks.append)
+        )
+        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+            return {m.name: f.read() if (f := tar.extractfile(m)) else m.mode for m in tar}
+
+    (volume / "a b").mkdir()
+    (volume / "a b").chmod(0o1750)
+    (volume / "a b/[file]").write_text("rows")
+    async with serve_repository(tmp_path) as steps:
+        await steps.open_restic().read_backups(create=True)
+        backup = (await steps.back_up({"data": volume}, max_pause_ns=0)).backup
+        assert await dump("a b/[file]") == {"[file]": b"rows"}
+        assert await dump("../a b/") == {"a b": 0o1750, "a b/[file]": b"rows"}
+        with pytest.raises(StepFailed, match="has no file or folder /volumes/data/gone"):
+            await dump("gone")

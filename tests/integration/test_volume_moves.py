@@ -1,14 +1,18 @@
-"""The steps of a move, with real rsync, sandboxes, runtimes and mutual TLS, but without swarmd."""
+"""Generations, moves and imports, with real rsync, runtimes and mutual TLS, but no swarmd."""
 
 from __future__ import annotations
 
 import asyncio
-import errno
+import io
 import os
 import struct
+import subprocess
+import tarfile
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -21,15 +25,16 @@ from swarm.model.limits import PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.tls import node_channel
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.driver import LogQuery
-from swarm.worker.volumes import pipe
-from swarm.worker.volumes.folders import Folders
+from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
+from swarm.worker.volumes import pipe, stalls
+from swarm.worker.volumes.activation import store_manifest
+from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS
 from swarm.worker.volumes.sandbox import Sandbox
 from tests.support.agent.runtimes import make_run
 from tests.support.linux.disks import mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
-from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
+from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, mount_volume, send
 from tests.support.volumes.odd_files import describe_tree, odd_files
 
 pytestmark = needs(*OCI, *TRANSFERS)
@@ -55,32 +60,9 @@ async def node(request: pytest.FixtureRequest, nodes: StepNodes) -> StepNode:
     return await nodes.add("node", dockerd=dockerd)
 
 
-async def stage(node: StepNode, names: list[str], text: str) -> None:
-    for folder in (await node.folders.make_staging(TRANSFER, names)).values():
-        (folder / "sub").mkdir(parents=True)
-        (folder / "file").write_text(text)
-        (folder / "sub" / "file").write_text(text)
-
-
-async def read_volumes(node: StepNode, names: list[str]) -> list[str]:
-    return [(await node.folder_of(name) / "file").read_text() for name in names]
-
-
-async def prepare_task(node: StepNode, task_id: str, script: str, **mount: Any) -> None:
-    mounts = [api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data", **mount)]
-    run = make_run(task_id, task_id, DEMO_REFERENCE, args=("sh", "-c", script), mounts=mounts)
-    await node.runtime.prepare(run)
-
-
-async def run_task(node: StepNode, task_id: str) -> bytes:
-    await node.runtime.start(task_id)
-    await node.runtime.wait(task_id)
-    return b"".join([line.data async for line in node.runtime.logs(task_id, LogQuery())])
-
-
 async def test_odd_files_arrive_exactly(nodes: StepNodes):
     old, new = await nodes.add("old"), await nodes.add("new")
-    data, wal = [await old.create_volume(name) for name in BOTH]
+    data, wal = [old.create_volume(name) for name in BOTH]
     for name in ("folder/passwd", "full/deep/file", "real/file"):
         (wal / name).parent.mkdir(parents=True)
         (wal / name).write_text(name)
@@ -96,62 +78,65 @@ async def test_odd_files_arrive_exactly(nodes: StepNodes):
     (wal / "folder").symlink_to("/etc")
     (wal / "full").write_text("a file")
     assert await send(old, new, BOTH) == ""
-    assert await new.run(BOTH, install={}) == ""
-    assert describe_tree(await new.folder_of("data")) == describe_tree(data)
-    assert describe_tree(await new.folder_of("wal")) == describe_tree(wal)
-    assert (await new.folder_of("data") / "sparse").stat().st_blocks < 100
+    await new.activate_next(BOTH)
+    assert describe_tree(new.folder_of("data")) == describe_tree(data)
+    assert describe_tree(new.folder_of("wal")) == describe_tree(wal)
+    assert (new.folder_of("data") / "sparse").stat().st_blocks < 100
 
 
-async def test_volume_moves_away_and_back(nodes: StepNodes, node: StepNode):
-    other = await nodes.add("other")
-    await prepare_task(node, "writer", "echo first > /data/file")
-    await run_task(node, "writer")
-    for old, new in ((node, other), (other, node)):
+async def test_volume_moves_away_and_back(nodes: StepNodes, node: StepNode, request: Any):
+    is_docker = node.runtime.name == "docker"
+    other = await nodes.add(
+        "other", dockerd=request.getfixturevalue("dockerd") if is_docker else None
+    )
+    await node.run_task("first", "echo first > /data/file", mount_volume())
+    for number, (old, new) in enumerate([(node, other), (other, node)]):
         assert await send(old, new, DATA) == ""
-        for _ in range(2):
-            assert await new.run(DATA, install={"labels": [{"labels": {"a": "b"}}]}) == ""
-            assert await old.run(DATA, retire={}) == ""
-        assert (await old.list_names(), await new.list_names()) == ([], DATA)
-        assert await old.runtime.volumes.list() == []
-        assert [(k.volumes, k.has_moved) for k in await old.folders.list_kept()] == [(DATA, True)]
-        assert await old.run(DATA, delete_retired={}) == ""
-        assert await old.folders.list_kept() == []
-        if new is other:
-            assert [dict(one.labels) for one in await new.runtime.volumes.list()] == [{"a": "b"}]
-    await prepare_task(node, "reader", "cat /data/file")
-    assert await run_task(node, "reader") == b"first\n"
+        await new.activate_next(DATA)
+        said = await new.run_task(f"t{number}", "cat /data/file; echo >>/data/file", mount_volume())
+        assert said == b"first\n" + b"\n" * number
+    assert (node.store.data_of("g1", "data") / "file").read_text() == "first\n"
+    assert await node.runtime.volumes.list() == []
 
 
-async def test_name_of_a_moved_volume_can_be_used_again(node: StepNode):
-    await prepare_task(node, "writer", "echo first > /data/file")
-    await run_task(node, "writer")
-    assert await node.run(DATA, retire={}) == ""
-    await prepare_task(node, "reader", "ls /data; echo empty")
-    assert await run_task(node, "reader") == b"empty\n"
-    assert await node.run(DATA, retire={}) == ""
-    assert await node.list_names() == DATA
+async def test_only_a_created_volume_must_exist(nodes: StepNodes):
+    old, new = await nodes.add("old"), await nodes.add("new")
+    assert "volume data is missing" in await send(old, new, DATA)
+    old.dataset.volumes.add(name="data")
+    assert await send(old, new, DATA) == ""
 
 
-async def test_nodes_with_one_docker_refuse_a_move(nodes: StepNodes, dockerd: Path):
-    old, new = await nodes.add("old", dockerd=dockerd), await nodes.add("new", dockerd=dockerd)
-    await old.create_volume("data")
-    assert "Both nodes use the same Docker" in await send(old, new, DATA)
-
-
-async def test_missing_volume_or_copy_is_an_error(nodes: StepNodes, node: StepNode):
-    assert "Volume data is missing" in await send(node, await nodes.add("other"), DATA)
-    await stage(node, DATA, "new")
-    assert "The copy of volume wal is missing" in await node.run(BOTH, install={})
-    assert await node.list_names() == []
+async def test_task_never_starts_empty_next_to_data(node: StepNode):
+    writer = make_run("w", "w", DEMO_REFERENCE, args=("touch", "/data/f"), mounts=[mount_volume()])
+    await node.runtime.prepare(writer)
+    await node.runtime.start("w")
+    await node.runtime.wait("w")
+    await node.runtime.remove("w")
+    node.runtime.volumes._cluster_id = "another"
+    try:
+        with pytest.raises(RuntimeRefused, match="volume create --from"):
+            await node.prepare_task("t", "true", mount_volume())
+        assert await node.run(DATA, import_files={"source": "data", "is_last": True}) == ""
+        await node.activate_next(DATA)
+        assert await node.run_task("t", "ls /data", mount_volume()) == b"f\n"
+    finally:
+        node.runtime.volumes._cluster_id = "cluster"
+    missing = make_run("t", "t", "", volumes=(RunVolume("wal", "", "g2", must_exist=True),))
+    with pytest.raises(RuntimeRefused, match="had data on this node"):
+        await node.inventory.provide_folders(missing)
 
 
 @pytest.mark.parametrize("subpath", ["", "sub"])
-async def test_prepared_task_sees_the_installed_data(node: StepNode, subpath: str):
-    (await node.create_volume("data", "old") / "sub").mkdir()
-    await prepare_task(node, "reader", "cat /data/file", volume_subpath=subpath)
-    await stage(node, DATA, "new")
-    assert await node.run(DATA, install={}) == ""
-    assert await run_task(node, "reader") == b"new"
+async def test_each_task_sees_its_own_generation(node: StepNode, subpath: str):
+    for text in ("old", "new"):
+        folder = node.store.make_entry(node.next_id, "data") / subpath
+        folder.mkdir(parents=True)
+        (folder / "file").write_text(text)
+        await node.activate_next(DATA)
+        mount = mount_volume(volume_subpath=subpath)
+        assert await node.run_task(text, "cat /data/file", mount) == text.encode()
+    await node.runtime.remove("new")
+    assert (node.folder_of("data") / subpath / "file").read_text() == "new"
 
 
 def fail_rename(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseException) -> None:
@@ -167,112 +152,99 @@ def fail_rename(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseExcepti
 
 
 @pytest.mark.parametrize("number", range(4))
-async def test_install_is_finished_after_a_crash(
-    node: StepNode, number: int, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_mount_point", [False, True])
+async def test_activation_is_finished_after_a_crash(
+    nodes: StepNodes, tmp_path: Path, number: int, is_mount_point: bool, monkeypatch: Any
 ):
-    await node.create_volume("data", "old")
-    await stage(node, BOTH, "new")
-    fail_rename(monkeypatch, number, Crash())
-    with pytest.raises(Crash):
-        await node.folders.install(api.VolumeStep(transfer_id=TRANSFER, volumes=BOTH))
-    await node.folders.delete_transfers(lambda _: True)
-    await Folders(node.runtime, node.identity, node.backups).finish_installs()
-    assert await read_volumes(node, BOTH) == ["new", "new"]
-    assert await node.run(BOTH, install={}) == ""
-    (kept,) = await node.folders.list_kept()
-    assert await node.run(["wal"], "transfer2", install={"kept_id": kept.id, "sources": DATA}) == ""
-    assert await read_volumes(node, BOTH) == ["new", "old"]
+    def read_files() -> list[str]:
+        return [(one / "file").read_text() for one in (*map(node.folder_of, BOTH), folder)]
 
-
-@pytest.mark.parametrize("number", range(3))
-async def test_failed_install_changes_no_volume(
-    node: StepNode, number: int, monkeypatch: pytest.MonkeyPatch
-):
-    await node.create_volume("data", "old")
-    await stage(node, BOTH, "new")
-    fail_rename(monkeypatch, number, OSError(errno.EIO, "Input/output error"))
-    assert await node.run(BOTH, install={}) == "Input/output error"
-    await node.folders.finish_installs()
-    assert (await node.list_names(), await read_volumes(node, DATA)) == (DATA, ["old"])
-    assert await node.folders.list_kept() == []
-
-
-@pytest.mark.parametrize("number", range(1, 4))
-async def test_revert_is_finished_after_a_crash(
-    nodes: StepNodes, number: int, monkeypatch: pytest.MonkeyPatch
-):
     node = await nodes.add("node")
-    await node.create_volume("data", "old")
-    await stage(node, BOTH, "new")
-    assert await node.run(BOTH, revert={}) == await node.run(BOTH, install={}) == ""
-    fail_rename(monkeypatch, number, Crash())
-    with pytest.raises(Crash):
-        await node.folders.revert(api.VolumeStep(transfer_id=TRANSFER))
-    await node.folders.delete_transfers(lambda _: True)
-    await node.folders.finish_installs()
-    assert (await node.list_names(), await read_volumes(node, DATA)) == (DATA, ["old"])
-    assert (await node.run(BOTH, revert={}), await node.folders.list_kept()) == ("", [])
+    with mount_tmpfs(tmp_path / "disk", "20m") as disk:
+        (folder := disk if is_mount_point else disk / "folder").mkdir(exist_ok=True)
+        (folder / "file").write_text("old")
+        for name in BOTH:
+            node.create_volume(name, "old")
+        node.dataset.volumes.add(name=str(folder))
+        await store_manifest(node.store, node.dataset)
+        replaced = ["data", str(folder)]
+        for name, near in zip(replaced, (None, folder), strict=True):
+            (copy := node.store.make_entry("g2", name, near)).mkdir()
+            (copy / "file").write_text("new")
+        # A mount point needs one rename less.
+        fail_rename(monkeypatch, min(number, 3 - is_mount_point), Crash())
+        with pytest.raises(Crash):
+            await store_manifest(node.store, node.plan_next(replaced))
+        await node.activate_next(replaced)
+        assert read_files() == ["new", "old", "new"]
+        found = node.store.list_generations()
+        assert (found["g1"].volumes, found["g2"].volumes) == ({*replaced}, {*BOTH})
+
+        assert await node.run(replaced, check={"source_id": "g1"}) == ""
+        await node.activate_next(replaced, "g1")
+        assert read_files() == ["old"] * 3
+        assert "no longer has volume data" in await node.run(DATA, check={"source_id": "g1"})
+        assert "no generation g9" in await node.run(DATA, check={"source_id": "g9"})
+        assert await node.store.remove("g2")
+        assert not [*disk.glob(".swarm*")]
 
 
-async def test_revert_returns_a_kept_folder_and_loses_no_data(node: StepNode):
-    await node.create_volume("data", "old")
-    await stage(node, DATA, "new")
-    assert await node.run(DATA, install={}) == ""
-    (kept,) = await node.folders.list_kept()
-    assert await node.run(DATA, "undo", install={"kept_id": kept.id, "sources": DATA}) == ""
-    assert await node.run(DATA, "undo", revert={}) == ""
-    assert await node.folders.list_kept() == [kept]
-    await node.folders.remove_kept(kept.id)
-    assert "can't be put back" in await node.run(DATA, revert={})
-    assert await read_volumes(node, DATA) == ["new"]
+async def test_folder_on_a_new_node_is_kept_too(nodes: StepNodes, tmp_path: Path):
+    node, folder = await nodes.add("node"), tmp_path / "folder"
+    (folder / "theirs").mkdir(parents=True)
+    node.store.make_entry("g2", str(folder), folder).mkdir()
+    await store_manifest(node.store, node.plan_next([str(folder)]))
+    ((key, kept),) = (pair for pair in node.store.list_generations().items() if pair[0] != "g2")
+    assert kept.manifest is not None
+    assert kept.manifest.generation.is_retired
+    assert (node.store.data_of(key, str(folder)) / "theirs").exists()
+    assert not (folder / "theirs").exists()
 
 
-@pytest.mark.parametrize("number", range(2))
-async def test_retire_is_repeated_after_a_crash(
-    node: StepNode, number: int, monkeypatch: pytest.MonkeyPatch
-):
-    for name in BOTH:
-        await node.create_volume(name)
-    fail_rename(monkeypatch, number, Crash())
-    with pytest.raises(Crash):
-        await node.folders.retire(api.VolumeStep(transfer_id=TRANSFER, volumes=BOTH))
-    assert await node.run(BOTH, retire={}) == ""
-    assert await node.list_names() == []
-    (kept,) = await node.folders.list_kept()
-    assert await node.run(BOTH, "transfer2", install={"kept_id": kept.id, "sources": BOTH}) == ""
-    assert (await node.list_names(), await node.folders.list_kept()) == (BOTH, [])
+async def test_damaged_manifest_is_not_unfinished_work(nodes: StepNodes):
+    node = await nodes.add("node")
+    await store_manifest(node.store, node.dataset)
+    (node.store.folder_of("g1") / ".manifest").write_bytes(b"\xff")
+    assert node.store.list_generations() == {}
 
 
-async def test_only_a_user_removes_a_replaced_folder(nodes: StepNodes):
+async def test_user_lists_measures_and_removes_data(nodes: StepNodes):
     node, manager = await nodes.add("node"), await nodes.add("manager", Role.MANAGER)
-    await node.create_volume("data", "old")
-    await stage(node, DATA, "new")
-    assert await node.run(DATA, install={}) == ""
-    assert await node.run(DATA, delete_retired={}) == ""
-    await node.folders.delete_transfers(lambda _: True)
-    assert [item.size_bytes > 0 for item in await node.folders.measure_kept()] == [True]
+    os.utime(node.create_volume("data", "old") / "file", ns=(0, 123))
+    node.create_volume("wal")
+    await node.activate_next(DATA)
+    _, (item,) = node.inventory.measure_space()
+    assert (item.name, item.size_bytes > 0) == ("data (generation g1)", True)
     async with node_channel(node.address.address, node.id, manager.bundle) as channel:
         stub = VolumeNodeStub(channel)
-        (kept,) = (await stub.List(api.NodeVolumesRequest())).kept
-        answer = await stub.Remove(api.RemoveNodeVolumesRequest(kept_ids=[kept.id, ".."]))
-        assert [bool(removal.refusal) for removal in answer.removals] == [False, True]
-        assert not (await stub.List(api.NodeVolumesRequest())).kept
+        (volume,) = (await stub.List(api.NodeVolumesRequest())).volumes
+        assert (volume.name, volume.generation_id) == ("wal", "g2")
+        (view,) = (await stub.Measure(api.NodeGenerationsRequest(ids=["g1"]))).generations
+        assert (view.volumes, view.written_at_ns, view.size_bytes) == (DATA, 123, item.size_bytes)
+        places = [("g1", ""), ("g2", "wal"), ("g2", ""), ("..", ""), ("g2", "..")]
+        volumes = [api.VolumePlace(generation_id=key, name=name) for key, name in places]
+        answer = await stub.Remove(api.RemoveNodeVolumesRequest(volumes=volumes))
+        assert [bool(one.refusal) for one in answer.removals] == [False, False, True, True, True]
+    assert [(key, one.volumes) for key, one in node.store.list_generations().items()] == [
+        ("g2", set())
+    ]
+    assert not [*node.store.root.glob(".tmp*")]
 
 
 async def test_move_ends_before_the_disk_is_full(nodes: StepNodes, tmp_path: Path):
     with mount_tmpfs(tmp_path / "new", "20m") as disk:
         old, new = await nodes.add("old"), await nodes.add("new")
-        (await old.create_volume("data") / "large").write_bytes(os.urandom(1 << 20) * 30)
+        (old.create_volume("data") / "large").write_bytes(os.urandom(1 << 20) * 30)
         error = await send(old, new, DATA, is_last=False)
         assert error.startswith("Node new: The node's disk is too full")
-        await new.folders.delete_transfers(lambda _: True)
+        await new.store.remove(new.next_id)
         assert not list(disk.rglob("*large*"))
 
 
 async def test_sender_names_a_peer_that_is_gone(nodes: StepNodes, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(pipe, "ACCEPT_TIMEOUT_S", 1.0)
     old, new = await nodes.add("old"), await nodes.add("new")
-    await old.create_volume("data")
+    old.create_volume("data")
     await new.server.stop()
     assert "Node new can't be reached" in await old.run(DATA, send={"to": new.address})
 
@@ -358,7 +330,7 @@ async def test_sftp_reaches_only_its_repository(nodes: StepNodes):
     await raw.close()
 
 
-async def test_rsync_of_a_peer_reaches_only_the_staging_folders(nodes: StepNodes, tmp_path: Path):
+async def test_rsync_of_a_peer_reaches_only_its_volumes(nodes: StepNodes, tmp_path: Path):
     node, peer = await nodes.add("node"), await nodes.add("peer")
     node.start(DATA, receive={"peer_node_id": peer.id})
     (forged := tmp_path / "forged").mkdir()
@@ -370,44 +342,102 @@ async def test_rsync_of_a_peer_reaches_only_the_staging_folders(nodes: StepNodes
         command = ["rsync", *RSYNC_FLAGS, f"--rsh={shell}", "/forged/", "node:/volumes/../.."]
         await Sandbox({"/forged": forged, **pipes.read_only}).run(command)
         assert not await pipes.wait()
-    staging = (await node.folders.make_staging(TRANSFER, DATA))["data"]
+    staging = node.store.data_of(node.next_id, "data")
     assert not staging.is_symlink()
     assert not list((tmp_path / "node").rglob("planted"))
 
 
 @pytest.mark.parametrize("is_folder", [False, True])
-async def test_local_copy_is_exact(node: StepNode, tmp_path: Path, is_folder: bool) -> None:
+async def test_local_copy_is_exact(nodes: StepNodes, tmp_path: Path, is_folder: bool) -> None:
+    node = await nodes.add("node")
     if is_folder:
         source, original = str(tmp_path / "link"), tmp_path / "folder"
         original.mkdir()
         (tmp_path / "link").symlink_to(original)
     else:
-        source, original = "data", await node.create_volume("data")
+        source, original = "data", node.create_volume("data")
+    step = {"source": source, "is_in_dataset": not is_folder}
     with odd_files(original) as change:
-        assert await node.run([source, "new"], copy={}) == ""
+        assert await node.run(["new"], import_files=step) == ""
         change()
         before = describe_tree(original)
-        assert await node.run([source, "new"], copy={"is_last": True}) == ""
-        assert await node.run(["new"], install={}) == ""
-        assert describe_tree(await node.folder_of("new")) == describe_tree(original) == before
-    assert "has a volume new already" in await node.run([source, "new"], "again", copy={})
+        assert await node.run(["new"], import_files={**step, "is_last": True}) == ""
+        copy = node.store.data_of(node.next_id, "new")
+        assert describe_tree(copy) == describe_tree(original) == before
+        assert (copy / "sparse").stat().st_blocks < 100
 
 
-async def test_local_copy_refuses_unsafe_folders(node: StepNode, tmp_path: Path) -> None:
+async def test_local_copy_refuses_unsafe_folders(nodes: StepNodes, tmp_path: Path) -> None:
     async def copy(folder: Path) -> str:
-        return await node.run([str(folder), "new"], copy={})
+        return await node.run(["new"], import_files={"source": str(folder)})
 
+    node = await nodes.add("node")
     (tmp_path / "root").symlink_to("/")
     node.backups.mkdir(parents=True)
     for folder in (tmp_path / "root", tmp_path, node.backups):
         assert "has files of" in await copy(folder)
     for folder in (tmp_path / "missing", Path("/proc"), Path("/etc/passwd")):
         assert "is not a folder on the node's own disk" in await copy(folder)
-    data = await node.create_volume("data")
+    data = node.create_volume("data")
     (data / "etc").symlink_to("/etc")
     for folder in (data, data / "etc"):
         assert "Copy that volume by its name" in await copy(folder)
     (data / "part").mkdir()
     assert await copy(data / "part") == ""
-    await prepare_task(node, "writer", "true")
+    task = api.Task(volumes=[{"name": "data", "generation_id": node.generation_id}])
+    node.tasks["t"] = Mock(task=task)
     assert "which is in use" in await copy(data / "part")
+
+
+async def import_archive(node: StepNode, archive: bytes) -> str:
+    async def send_chunks() -> AsyncIterator[bytes]:
+        for start in range(0, len(archive), 1 << 16):
+            yield archive[start : start + (1 << 16)]
+
+    step_id = node.start(["new"], import_files={"source": "-"})
+    with suppress(StepFailed):
+        await node.steps.importer.write_archive(TRANSFER, send_chunks())
+    return (await node.wait(step_id)).error
+
+
+@pytest.mark.parametrize("flag", ["--sparse", "--gzip"])
+async def test_archive_is_unpacked_with_its_holes(nodes: StepNodes, flag: str):
+    node = await nodes.add("node")
+    with odd_files(data := node.create_volume("data")):
+        for path in (data, *data.rglob("*")):
+            os.utime(path, (0, 10**9), follow_symlinks=False)
+    command = ["tar", "-c", "--xattrs", "--xattrs-include=*", flag, "-C", data, "."]
+    archive = await asyncio.to_thread(subprocess.check_output, command)
+    assert await import_archive(node, archive) == ""
+    copy = node.store.data_of(node.next_id, "new")
+    assert describe_tree(copy) == describe_tree(data)
+    assert (copy / "sparse").stat().st_blocks < 200
+
+
+async def test_hostile_archive_reaches_nothing(nodes: StepNodes, tmp_path: Path):
+    def pack(*entries: tuple[str, bytes, str]) -> bytes:
+        with tarfile.open(fileobj=(packed := io.BytesIO()), mode="w") as archive:
+            for name, kind, link in entries:
+                member = tarfile.TarInfo(name)
+                member.type, member.linkname = kind, link
+                archive.addfile(member)
+        return packed.getvalue()
+
+    node, file = await nodes.add("node"), ("file", tarfile.REGTYPE, "")
+    through = ("link/planted", tarfile.REGTYPE, "")
+    for archive, words in (
+        (pack(("../planted", tarfile.REGTYPE, "")), "leads out of the volume"),
+        (pack(("link", tarfile.SYMTYPE, str(tmp_path)), through), "Can't unpack"),
+        (pack(("link", tarfile.SYMTYPE, ".."), through), "Read-only"),
+        (pack(("a", tarfile.SYMTYPE, "/usr/bin"), ("b", tarfile.LNKTYPE, "a/env")), "cross-device"),
+        (pack(file)[:512], "cut off"),
+        (b"no archive", "cut off"),
+    ):
+        assert words in await import_archive(node, archive)
+    assert not [*tmp_path.rglob("planted")]  # noqa: ASYNC240
+
+
+async def test_import_fails_without_an_archive(nodes: StepNodes, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(stalls, "STALL_S", 0.1)
+    node = await nodes.add("node")
+    assert "No archive has arrived" in await node.run(["new"], import_files={"source": "-"})

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm.worker.volumes import stalls
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.sandbox import Sandbox
 from tests.support.linux.disks import mount_tmpfs
@@ -90,6 +91,14 @@ async def test_program_is_ended_when_only_the_reserve_is_left(tmp_path: Path):
         sandbox = Sandbox(writable={"/disk": disk}, fills=[disk])
         with pytest.raises(StepFailed, match="disk is too full"):
             await sandbox.run(["sh", "-c", "fallocate -l 19M /disk/file; sleep 1000"])
+
+
+async def test_only_an_idle_program_is_ended(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(stalls, "STALL_S", 1.0)
+    reads = "for i in $(seq 15); do cat /bin/sh | wc -c; sleep 0.1; done"
+    assert not (await Sandbox().run(["sh", "-c", reads])).exit_code
+    with pytest.raises(StepFailed, match="A copy has made no progress for 1 second"):
+        await Sandbox().run(["sleep", "1000"])
 
 
 async def test_missing_program_names_its_package(monkeypatch: pytest.MonkeyPatch):

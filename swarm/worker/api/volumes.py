@@ -28,7 +28,6 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
         guard: Guard,
     ) -> None:
         self._steps = steps
-        self._inventory = steps.inventory
         self._sizes = sizes
         self._rescan = rescan
         self._guard = guard
@@ -42,14 +41,14 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     ) -> api.NodeVolumesResponse:
         # A user may deploy right after `volume ls`, and the scheduler needs the same list.
         self._rescan()
-        volumes = await self._inventory.list_volumes()
+        volumes = await self._steps.inventory.list_volumes()
         self._sizes.fill_sizes(volumes)
         return api.NodeVolumesResponse(volumes=volumes)
 
     async def Measure(  # type: ignore[override]
         self, request: api.NodeGenerationsRequest, context: Context
     ) -> api.NodeGenerationsResponse:
-        views = map(self._inventory.measure_generation, request.ids)
+        views = map(self._steps.inventory.measure_generation, request.ids)
         return api.NodeGenerationsResponse(generations=await asyncio.to_thread(list, views))
 
     async def Remove(  # type: ignore[override]
@@ -64,7 +63,7 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     async def _try_removal(self, place: api.VolumePlace) -> api.VolumeRemoval:
         removal = api.VolumeRemoval(name=place.name, generation_id=place.generation_id)
         try:
-            if (freed_bytes := await self._inventory.remove(place)) is not None:
+            if (freed_bytes := await self._steps.inventory.remove(place)) is not None:
                 removal.reclaimed_bytes = freed_bytes
         except (RuntimeFailed, RuntimeRefused, StepFailed, FatalDiskError, OSError) as error:
             removal.refusal = describe_failure(error)

@@ -20,7 +20,7 @@ from swarm.security.certificates import Role
 from tests.support.linux.disks import mount_tmpfs
 from tests.support.linux.leftovers import list_processes_with
 from tests.support.needs import OCI, TRANSFERS, needs
-from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
+from tests.support.volumes.nodes import StepNode, StepNodes, send
 from tests.support.volumes.odd_files import MIB, describe_tree
 from tests.support.waiting import until
 
@@ -48,7 +48,7 @@ async def wait_for(condition: Callable[[], object]) -> None:
 
 async def test_large_file_is_sent_once_and_the_loop_stays_free(nodes: StepNodes):
     old, new = await nodes.add("old"), await nodes.add("new")
-    data = await old.create_volume("data")
+    data = old.create_volume("data")
     write_large(data / "large", 500)
     (data / "linked").hardlink_to(data / "large")
     write_large(data / "busy", 20)
@@ -64,12 +64,12 @@ async def test_large_file_is_sent_once_and_the_loop_stays_free(nodes: StepNodes)
     assert longest_s < 1.0
     assert any(0 < one.done_bytes < one.total_bytes for one in progress)
     write_large(data / "busy", 21)
-    copy = (await new.folders.make_staging(TRANSFER, DATA))["data"] / "large"
+    copy = new.store.data_of(new.next_id, "data") / "large"
     with copy.open("rb") as before_last_pass:
         assert await send(old, new, DATA) == ""
         assert os.path.samestat(os.fstat(before_last_pass.fileno()), copy.stat())
-    assert await new.run(DATA, install={}) == ""
-    assert describe_tree(await new.folder_of("data")) == describe_tree(data)
+    await new.activate_next(DATA)
+    assert describe_tree(new.folder_of("data")) == describe_tree(data)
 
 
 @pytest.mark.parametrize("side", ["sender", "receiver"])
@@ -77,7 +77,7 @@ async def test_cancelled_pass_leaves_no_program_and_is_repeated(
     nodes: StepNodes, side: str, tmp_path: Path
 ):
     old, new = await nodes.add("old"), await nodes.add("new")
-    data = await old.create_volume("data")
+    data = old.create_volume("data")
     write_large(data / "large", 300)
     receiving = new.start(DATA, receive={"peer_node_id": old.id})
     sending = old.start(DATA, send={"to": new.address})
@@ -90,13 +90,13 @@ async def test_cancelled_pass_leaves_no_program_and_is_repeated(
     error = (await old.wait(sending)).error
     assert error in ("The step was cancelled.", "Node new: The transfer has ended there.")
     assert await send(old, new, DATA) == ""
-    assert await new.run(DATA, install={}) == ""
-    assert describe_tree(await new.folder_of("data")) == describe_tree(data)
+    await new.activate_next(DATA)
+    assert describe_tree(new.folder_of("data")) == describe_tree(data)
 
 
 async def test_sender_waits_for_the_step_and_notices_a_silent_peer(nodes: StepNodes):
     old, new = await nodes.add("old"), await nodes.add("new")
-    write_large(await old.create_volume("data") / "large", 20)
+    write_large(old.create_volume("data") / "large", 20)
     connections: list[asyncio.StreamWriter] = []
 
     async def forward_at_first(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -116,7 +116,7 @@ async def test_sender_waits_for_the_step_and_notices_a_silent_peer(nodes: StepNo
     new.start(DATA, receive={"peer_node_id": old.id})
     async with asyncio.timeout(30):
         assert "The connection to node new has broken" in (await old.wait(sending)).error
-        await wait_for(lambda: not list_processes_with(f"{TRANSFER}/staging"))
+        await wait_for(lambda: not list_processes_with(str(new.store.root)))
     proxy.close()
     for writer in connections:
         writer.transport.abort()
@@ -124,7 +124,7 @@ async def test_sender_waits_for_the_step_and_notices_a_silent_peer(nodes: StepNo
 
 async def test_task_that_swaps_folders_for_links_leaks_nothing(nodes: StepNodes, tmp_path: Path):
     old, new = await nodes.add("old"), await nodes.add("new")
-    data = await old.create_volume("data", "own\n")
+    data = old.create_volume("data", "own\n")
     script = "while :; do mkdir d; echo own >d/passwd; rm -r d; ln -s /etc d; rm d; done"
     with subprocess.Popen(["sh", "-c", script], cwd=data) as task:  # noqa: ASYNC220
         try:
@@ -139,11 +139,11 @@ async def test_task_that_swaps_folders_for_links_leaks_nothing(nodes: StepNodes,
 async def test_volume_moves_from_a_full_disk(nodes: StepNodes, tmp_path: Path):
     with mount_tmpfs(tmp_path / "old", "20m"):
         old, new = await nodes.add("old"), await nodes.add("new")
-        data = await old.create_volume("data")
+        data = old.create_volume("data")
         with pytest.raises(OSError, match="No space"):
             write_large(data / "large", 30)
         assert await send(old, new, DATA) == ""
-        assert await old.run(DATA, retire={}) == ""
+        await old.store.remove(old.generation_id)
 
 
 class Target:
@@ -159,14 +159,14 @@ class Target:
         return {**place, "password": password}
 
     async def back_up(self) -> api.StepResult:
-        step = {"repository": self.repository(), "series": "one", "keep": {"last": 1}}
+        step = {"repository": self.repository(), "backup": {"series": "one"}, "keep": {"last": 1}}
         return await self._user.wait(self._user.start(DATA, back_up=step))
 
 
 async def test_full_target_refuses_backups_but_restores(nodes: StepNodes, tmp_path: Path):
     with mount_tmpfs(tmp_path / "target", "60m") as disk:
         node, user = await nodes.add("target", Role.MANAGER), await nodes.add("user")
-        target, data = Target(node, user), await user.create_volume("data")
+        target, data = Target(node, user), user.create_volume("data")
         owner = target.repository("the-password")
         prepare = {"repository": owner, "key": "the-key-of-nodes", "use": api.REPOSITORY_USE_BACKUP}
         assert await node.run(prepare_repository=prepare) == ""
@@ -180,8 +180,8 @@ async def test_full_target_refuses_backups_but_restores(nodes: StepNodes, tmp_pa
         assert await node.steps.read_repository(request) == [first.backup]
         download = {"repository": target.repository(), "backup": first.backup, "sources": DATA}
         assert await user.run(["copy"], download=download) == ""
-        assert await user.run(["copy"], install={}) == ""
-        assert filecmp.cmp(await user.folder_of("copy") / "large", data / "large", shallow=False)
+        await user.activate_next(["copy"])
+        assert filecmp.cmp(user.folder_of("copy") / "large", data / "large", shallow=False)
         plain = [
             "restic",
             "--no-cache",

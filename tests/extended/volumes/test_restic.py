@@ -13,7 +13,7 @@ import signal
 import ssl
 import subprocess
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -23,6 +23,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.runtime.process.runtime import ProcessRuntime
+from swarm.worker.volumes import stalls
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import VolumeSize
 from swarm.worker.volumes.restic import Restic
@@ -206,6 +207,34 @@ async def test_download_checks_room_and_can_be_repeated(steps: Steps, volumes: d
         assert [path.name for path in disk.iterdir()] == ["staging"]
 
 
+async def test_sparse_file_is_restored_on_a_small_disk(steps: Steps):
+    with mount_tmpfs(steps.folder / "disk", "20m") as disk:
+        (volume := disk / "volume").mkdir(mode=0o750)
+        (volume / "link").symlink_to("map")
+        with (volume / "map").open("wb") as file:
+            file.write(b"rows")
+            file.truncate(100 * MIB)
+        os.chown(volume, 70, 71)
+        for path in (volume, *volume.iterdir()):
+            os.utime(path, (0, 10**9), follow_symlinks=False)
+        backup = (await steps.back_up({"data": volume})).backup
+        warning = await steps.download(backup, "data", disk / "staging")
+        assert bool(warning) != await steps.open_restic().restores_holes()
+        assert describe_tree(disk / "staging") == describe_tree(volume)
+
+
+async def test_tags_name_the_origin_unless_they_are_forged(steps: Steps, volumes: dict[str, Path]):
+    owner = api.DatasetOwner(name="shop", is_stack=True, service="shop_db", slot=2)
+    origin = api.VolumeBackup(series="one", dataset_id="d1", owner=owner, release=7)
+    backup = (await steps.back_up(volumes, backup=origin)).backup
+    assert (backup.owner, backup.dataset_id, backup.release) == (owner, "d1", 7)
+    forged = "stack=../x,dataset=a b,release=99999999999999999999,bytes./etc=1/1"
+    steps.run_plain_restic("tag", "--set", forged)
+    (backup,) = await steps.open_restic().read_backups()
+    assert (backup.owner.name, backup.dataset_id, backup.release) == ("", "", 0)
+    assert backup.volumes == ["data"]
+
+
 async def test_forged_backup_cannot_make_a_link_the_volume(steps: Steps):
     forge = [
         *("bwrap", "--tmpfs", "/", "--symlink", "/etc", "/volumes/data", "--tmpfs", "/tmp"),
@@ -221,25 +250,32 @@ async def test_forged_backup_cannot_make_a_link_the_volume(steps: Steps):
 
 
 async def test_commands_run_around_the_snapshot(steps: Steps, volumes: dict[str, Path]):
+    def commands(before: str, after: str) -> list[dict[str, str]]:
+        return [{"service_name": "db", "task_id": "t", "before": before, "after": after}]
+
     runtime, data = ProcessRuntime(steps.folder / "tasks"), volumes["data"]
     await runtime.prepare(make_run("t", "t", "none", command=("sleep", "1000")))
     await runtime.start("t")
     try:
         result = await steps.back_up(
-            volumes, runtime, task_id="t", before=f"touch {data}/before", after=f"rm {data}/b*; ["
+            volumes, runtime, commands=commands(f"touch {data}/before", f"rm {data}/b*; [")
         )
-        assert result.warning.startswith("The command in swarm.snapshot.after has failed")
+        assert result.warning.startswith("The command in swarm.snapshot.after of db has failed")
         assert not (data / "before").exists()
         await steps.download(result.backup, "data", steps.folder / "staging")
         assert (steps.folder / "staging/before").exists()
 
-        after = {"task_id": "t", "after": f"touch {data}/after"}
-        with pytest.raises(StepFailed, match=r"before has failed \(exit code 7: no dump\)"):
-            await steps.back_up(volumes, runtime, before="echo no dump >&2; exit 7", **after)
+        after = f"touch {data}/after"
+        with pytest.raises(StepFailed, match=r"before of db has failed \(exit code 7: no dump\)"):
+            await steps.back_up(
+                volumes, runtime, commands=commands("echo no dump >&2; exit 7", after)
+            )
         (data / "after").unlink()
 
         before = f"touch {data}/waits; sleep 1000"
-        running = asyncio.create_task(steps.back_up(volumes, runtime, before=before, **after))
+        running = asyncio.create_task(
+            steps.back_up(volumes, runtime, commands=commands(before, after))
+        )
         await wait_for((data / "waits").exists)
         running.cancel()
         await asyncio.wait([running])
@@ -307,7 +343,7 @@ async def test_s3_outage_ends_an_upload_soon(
     assert not (tmp_path / "steps/work/snapshot").exists()
 
 
-async def test_backup_needs_the_services_own_repository(tmp_path: Path, volumes: dict[str, Path]):
+async def test_backup_needs_its_owners_repository(tmp_path: Path, volumes: dict[str, Path]):
     use = api.REPOSITORY_USE_BACKUP
     async with serve_repository(tmp_path) as steps:
         with pytest.raises(StepFailed, match="doesn't exist"):
@@ -358,13 +394,22 @@ async def test_backup_without_a_pause_needs_no_room_for_a_copy(tmp_path: Path):
 
 @asynccontextmanager
 async def serve_relay(
-    to: str, connects: list[bytes] | None = None, tls: ssl.SSLContext | None = None
+    to: str,
+    connects: list[bytes] | None = None,
+    tls: ssl.SSLContext | None = None,
+    stall: Sequence[bytes] = (),
 ) -> AsyncGenerator[str]:
-    """Pass connections on to HOST:PORT. With `connects`, be a proxy and record its requests."""
+    """Pass connections on to HOST:PORT. With `connects`, be a proxy and record its requests.
+
+    A request that begins with one of `stall` is never passed on.
+    """
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError):
             while data := await reader.read(MIB):
+                if data.startswith(tuple(stall)):
+                    await reader.read()
+                    return
                 writer.write(data)
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -376,6 +421,21 @@ async def serve_relay(
 
     async with await asyncio.start_server(relay, "127.0.0.1", 0, ssl=tls) as server:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+async def test_unanswered_upload_fails_and_the_next_one_works(
+    s3: S3, tmp_path: Path, volumes: dict[str, Path], monkeypatch: pytest.MonkeyPatch
+):
+    stall = [b"PUT /backups/db/data/"]
+    async with serve_relay(s3.location.split("/")[2], stall=stall) as server:
+        steps = steps_for(f"s3:http://{server}/backups", tmp_path / "steps")
+        await steps.prepare()
+        with monkeypatch.context() as patch:
+            patch.setattr(stalls, "STALL_S", 5.0)
+            with pytest.raises(StepFailed, match="offsite/db has made no progress for 5 seconds"):
+                await asyncio.wait_for(steps.back_up(volumes), 60)
+        stall.clear()
+        assert not (await steps.back_up(volumes, keep={"last": 1})).warning
 
 
 async def test_s3_is_reached_with_swarmds_proxy_and_ca(

@@ -16,20 +16,28 @@ from swarm.worker.api.guard import Guard
 from swarm.worker.api.server import AgentServer
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
+from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.images.node import NodeImages
+from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.docker.runtime import DockerRuntime
-from swarm.worker.runtime.driver import Identity
+from swarm.worker.runtime.driver import Identity, LogQuery, RunVolume
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.volumes.folders import Folders
+from swarm.worker.volumes.activation import store_manifest
+from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
+from swarm.worker.volumes.store import Store
 from tests.support.agent.image_node import a_node_bundle
+from tests.support.agent.runtimes import make_run
 
 TRANSFER = "transfer1"
 
 
 class StepNode:
-    """The volumes' part of an agent. With `dockerd`, it uses the runtime docker."""
+    """The volumes' part of an agent. With `dockerd`, it uses the runtime docker.
+
+    It has one dataset, and stands in for the agent's core.
+    """
 
     def __init__(self, folder: Path, root: KeyPair, role: Role, dockerd: Path | None) -> None:
         self.id, self.bundle = a_node_bundle(root, role)
@@ -40,35 +48,56 @@ class StepNode:
             if dockerd
             else OciRuntime(self.identity, folder, layout=layout)
         )
-        self.folders = Folders(self.runtime, self.identity, folder)
+        self.store = Store(folder / "generations", self.identity, self.runtime.volumes)
+        self.inventory = Inventory(self.store, self.runtime.volumes, self, folder)
+        self.dataset = api.Dataset(id="d", generation={"id": "g1"})
+        self.tasks: dict[str, TaskStateMachine] = {}
         self.backups = folder / "backups"
         self.images = NodeImages(layout, self.id, self.runtime, lambda: self.bundle, lambda: None)
         self.steps = Steps(
             StepDependencies(
-                self.runtime, self.folders, self.backups, self.id, folder.name, lambda: self.bundle,
-                self.images, self._on_event,
+                self.runtime, self.inventory, self.backups, self.id, folder.name,
+                lambda: self.bundle, self.images, self._on_event,
             )
         )  # fmt: skip
         self.guard = Guard("cluster", lambda: self.bundle)
-        sizes = VolumeSizes(self.runtime.volumes)
-        service = VolumeNode(self.runtime, self.steps, sizes, lambda: None, self.guard)
+        sizes = VolumeSizes(self.inventory.list_volumes)
+        service = VolumeNode(self.steps, sizes, lambda: None, self.guard)
         self.server = AgentServer(self.guard, lambda: self.bundle, service)
         self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
         self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}
-        # The stages that steps have asked for.
-        self.awaited = asyncio.Queue[api.BackupBarrier]()
+
+    @property
+    def datasets(self) -> dict[str, api.Dataset]:
+        return {self.generation_id: self.dataset}
+
+    @property
+    def generation_id(self) -> str:
+        return self.dataset.generation.id
+
+    @property
+    def next_id(self) -> str:
+        return f"g{int(self.generation_id[1:]) + 1}"
+
+    def is_removable(self, generation_id: str) -> bool:
+        return generation_id != self.generation_id
+
+    def list_rows(self, names: Sequence[str]) -> list[api.DatasetVolume]:
+        known = {row.name: row for row in self.dataset.volumes}
+        return [known.get(name) or api.DatasetVolume(name=name, created=True) for name in names]
 
     def _on_event(self, event: events.Event) -> None:
         if isinstance(event, events.StepEnded):
             self._result_by_step_id[event.result.step_id].set_result(event.result)
-        elif isinstance(event, events.StepWaits):
-            self.awaited.put_nowait(event.awaited)
 
     def start(self, volumes: Sequence[str] = (), transfer_id: str = TRANSFER, **action: Any) -> str:
-        """Start a step such as `install={}`, and return its id."""
+        """Start a step such as `check={}`, and return its id."""
         step_id = secrets.token_hex(4)
         self._result_by_step_id[step_id] = asyncio.get_running_loop().create_future()
-        step = api.VolumeStep(id=step_id, transfer_id=transfer_id, volumes=volumes, **action)
+        step = api.VolumeStep(
+            id=step_id, transfer_id=transfer_id, volumes=self.list_rows(volumes), **action
+        )
+        step.generation_id, step.next_id = self.generation_id, self.next_id
         self.steps.perform_effect(effects.RunStep(step))
         return step_id
 
@@ -85,26 +114,50 @@ class StepNode:
         """Run a step to its end, and return its error."""
         return (await self.wait(self.start(volumes, transfer_id, **action))).error
 
-    async def folder_of(self, name: str) -> Path:
-        return Path((await self.runtime.volumes.inspect(name)).mountpoint)
+    def plan_next(self, replaced: Sequence[str], source_id: str = "") -> api.Dataset:
+        """Return the next row. It takes the replaced volumes from `source_id`, if that is set."""
+        names = dict.fromkeys([*(row.name for row in self.dataset.volumes), *replaced])
+        takes = {name: source_id if name in replaced else self.generation_id for name in names}
+        generation = api.Generation(id=self.next_id, ancestors=[f"{self.generation_id}.0"])
+        generation.takes.update({name: key for name, key in takes.items() if key})
+        return api.Dataset(id="d", generation=generation, volumes=self.list_rows([*names]))
 
-    async def create_volume(self, name: str, text: str = "") -> Path:
+    async def activate_next(self, replaced: Sequence[str], source_id: str = "") -> None:
+        await store_manifest(self.store, self.dataset)
+        await store_manifest(self.store, dataset := self.plan_next(replaced, source_id))
+        self.dataset = dataset
+
+    def folder_of(self, name: str) -> Path:
+        return self.store.data_of(self.generation_id, name)
+
+    def create_volume(self, name: str, text: str = "") -> Path:
         """Create a volume, and put the text into its file `file`."""
-        await self.runtime.volumes.register(name, {}, {})
-        folder = await self.folder_of(name)
-        folder.mkdir(exist_ok=True)
+        self.dataset.volumes.add(name=name, created=True)
+        (folder := self.folder_of(name)).mkdir(parents=True)
         (folder / "file").write_text(text)
         return folder
 
-    async def list_names(self) -> list[str]:
-        return sorted(volume.name for volume in await self.runtime.volumes.on_disk())
+    async def prepare_task(self, task_id: str, script: str, mount: api.Mount) -> None:
+        device = mount.volume_options.get("device", "")
+        if all(row.name != mount.source for row in self.dataset.volumes):
+            self.dataset.volumes.add(name=mount.source, device=device)
+        volumes = (RunVolume(mount.source, generation_id=self.generation_id, device=device),)
+        arguments = {"args": ("sh", "-c", script), "mounts": [mount], "volumes": volumes}
+        run = make_run(task_id, task_id, DEMO_REFERENCE, **arguments)
+        await self.runtime.prepare(await self.inventory.provide_folders(run))
+
+    async def run_task(self, task_id: str, script: str, mount: api.Mount) -> bytes:
+        """Run a task to its end, and return its output. Its container stays."""
+        await self.prepare_task(task_id, script, mount)
+        await self.runtime.start(task_id)
+        await self.runtime.wait(task_id)
+        return b"".join([line.data async for line in self.runtime.logs(task_id, LogQuery())])
 
     async def close(self) -> None:
         await self.steps.close()
         await self.server.stop()
         for found in await self.runtime.list():
             await self.runtime.remove(found.task_id)
-        await self.folders.delete_transfers(lambda _: True)
         await self.runtime.purge()
         await self.runtime.close()
 
@@ -131,6 +184,10 @@ class StepNodes:
     async def close(self) -> None:
         for node in self._nodes:
             await node.close()
+
+
+def mount_volume(**fields: Any) -> api.Mount:
+    return api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data", **fields)
 
 
 async def send(old: StepNode, new: StepNode, names: list[str], *, is_last: bool = True) -> str:

@@ -9,19 +9,23 @@ import subprocess
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from swarm import api
 from swarm.host.background import Background
 from swarm.host.sockets.unix_path import short_path
-from swarm.worker.runtime.driver import Runtime
-from swarm.worker.volumes import backup
-from swarm.worker.volumes.barrier import Barrier
+from swarm.worker.runtime.driver import Identity, Runtime
+from swarm.worker.runtime.volumes import Volumes
+from swarm.worker.volumes.backup import Backup
+from swarm.worker.volumes.download import download
+from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.live import LiveUploads
 from swarm.worker.volumes.pipe import SOCKETS, Pipes
 from swarm.worker.volumes.restic import Restic
 from swarm.worker.volumes.sandbox import Sandbox
 from swarm.worker.volumes.sftp import SFTP_SERVER
+from swarm.worker.volumes.store import Store
 from tests.support.fakes.runtime import FakeRuntime
 
 PASSWORD, KEY = "password-of-the-user", "key-of-the-nodes"
@@ -48,25 +52,24 @@ class Steps:
         return await self.open_restic(password).prepare_repository(step)
 
     async def back_up(
-        self, volumes: Mapping[str, Path], runtime: Runtime | None = None, **fields: Any
+        self,
+        volumes: Mapping[str, Path],
+        runtime: Runtime | None = None,
+        series: str = "one",
+        **fields: Any,
     ) -> api.StepResult:
-        step = api.BackUpStep(**{"series": "one", "max_pause_ns": 60 * 10**9, **fields})
-        restic, work = self.open_restic(), self.folder / "work"
-        return await backup.back_up(
-            step,
-            restic,
-            volumes,
-            work,
-            runtime or FakeRuntime(),
-            "host",
-            self._record,
-            Barrier(),
-            self._uploads,
+        back_up = {"backup": {"series": series}, "max_pause_ns": 60 * 10**9, **fields}
+        step = api.VolumeStep(volumes=[{"name": name} for name in volumes], back_up=back_up)
+        backup = Backup(
+            step, self.open_restic(), _inventory_of(volumes), runtime or FakeRuntime(), self._record
         )
+        return await backup.run(self.folder / "work", "host", self._uploads)
 
-    async def download(self, stored: api.VolumeBackup, source: str, staging: Path) -> None:
-        step = api.DownloadStep(backup=stored, sources=[source])
-        await backup.download(step, self.open_restic(), [staging], self._record)
+    async def download(self, stored: api.VolumeBackup, source: str, staging: Path) -> str:
+        step = api.VolumeStep(download={"backup": stored, "sources": [source]})
+        step.volumes.add(name="copy")
+        inventory = _inventory_of({"copy": staging})
+        return await download(step, self.open_restic(), inventory, self._record)
 
     def run_plain_restic(self, *arguments: str | Path) -> str:
         command = ["restic", "--no-cache", "-r", self.folder / "repository", *arguments]
@@ -75,6 +78,18 @@ class Steps:
 
     def _record(self, activity: str, _done: int, _total: int) -> None:
         self.activities.append(activity)
+
+
+def _inventory_of(folder_by_volume: Mapping[str, Path]) -> Inventory:
+    """Return an inventory whose volumes are in these folders, whatever their generation."""
+
+    class Folders(Store):
+        def data_of(self, generation_id: str, name: str) -> Path:
+            return folder_by_volume[name]
+
+    agent: Any = SimpleNamespace(tasks={}, datasets={})
+    nowhere = Path("/nowhere")
+    return Inventory(Folders(nowhere, Identity("c", "n"), Volumes()), Volumes(), agent, nowhere)
 
 
 class _LocalPipes(Pipes):

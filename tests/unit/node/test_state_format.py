@@ -20,7 +20,7 @@ def describe_files(folder: Path) -> set[tuple[Path, int]]:
     return {(path, path.stat().st_ctime_ns) for path in (folder, *folder.rglob("*"))}
 
 
-@pytest.fixture(params=["lock", "node.json"])
+@pytest.fixture(params=["lock", "node.json", "format-1"])
 def older_state(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     """Yield the folder of an older release, and then check that it is unchanged."""
     (tmp_path / request.param).touch()
@@ -44,7 +44,7 @@ def test_local_cluster_refuses_older_state(older_state: Path) -> None:
 
 
 def test_newer_format_is_refused(tmp_path: Path) -> None:
-    (tmp_path / "format-2").touch()
+    (tmp_path / "format-3").touch()
     with pytest.raises(StateFormatError, match="install that version again"):
         _lock_state_dir(tmp_path)
     assert not (tmp_path / "lock").exists()

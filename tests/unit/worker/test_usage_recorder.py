@@ -25,11 +25,9 @@ class Folders(Volumes):
         (self.root / volume).mkdir(exist_ok=True)
         (self.root / volume / name).write_bytes(b"x" * FILE_BYTES)
 
-    async def on_disk(self, names=None):
-        return [api.NodeVolume(name=folder.name) for folder in self.root.iterdir()]
-
-    async def inspect(self, name):
-        return api.Volume(name=name, mountpoint=str(self.root / name))
+    async def list(self):
+        folders = self.root.iterdir()
+        return [api.Volume(name=one.name, driver="local", mountpoint=str(one)) for one in folders]
 
 
 @pytest.fixture
@@ -46,7 +44,7 @@ async def record_once(volumes, stats):
     started = SimpleNamespace(started_at_ns=0)
     machine = SimpleNamespace(task=api.Task(service_id="db"), status=status, running=started)
     runtime, tasks = SimpleNamespace(stats=stats), {"t1": machine, "t2": machine}
-    recorder = UsageRecorder(volumes.root, runtime, VolumeSizes(volumes), tasks)
+    recorder = UsageRecorder(volumes.root, runtime, VolumeSizes(volumes.list), tasks)
     await recorder.record_if_due()
     return recorder.report()
 
@@ -73,7 +71,7 @@ async def test_failing_runtime_makes_a_gap_only_for_services(volumes):
 
 async def test_volume_is_measured_again_only_after_a_while(volumes):
     now_s = 0.0
-    sizes = VolumeSizes(volumes, lambda: now_s)
+    sizes = VolumeSizes(volumes.list, lambda: now_s)
     await sizes.measure(["data"])
     volumes.add_file("data", "second")
     assert await sizes.measure(["data"]) == {"data": FILE_BYTES}
@@ -82,12 +80,12 @@ async def test_volume_is_measured_again_only_after_a_while(volumes):
 
 
 async def test_volume_that_takes_too_long_has_no_size(volumes):
-    sizes = VolumeSizes(volumes, itertools.count(step=2 * WALK_TIMEOUT_S).__next__)
+    sizes = VolumeSizes(volumes.list, itertools.count(step=2 * WALK_TIMEOUT_S).__next__)
     assert math.isnan((await sizes.measure(["data"]))["data"])
 
 
 async def test_listing_a_volume_gets_it_measured(volumes):
-    sizes, listed = VolumeSizes(volumes), [api.Volume(name="data"), api.Volume(name="on-nfs")]
+    sizes, listed = VolumeSizes(volumes.list), [api.Volume(name="data"), api.Volume(name="on-nfs")]
     sizes.fill_sizes(listed)
     assert not listed[0].HasField("size_bytes")
     await sizes.measure([])

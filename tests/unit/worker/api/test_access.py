@@ -49,6 +49,7 @@ CALLERS_BY_NAME = {
     "TaskNode": MANAGERS,
     "UsageNode": MANAGERS,
     "VolumeNode": MANAGERS,
+    "VolumeNode/DumpBackup": OWN_MANAGER,
     "VolumeNode/ReadRepository": OWN_MANAGER,
     "VolumePeer": NODES,
 }
@@ -94,7 +95,7 @@ class Node:
             NetworkNode(broken),
             TaskNode(runtime),
             UsageNode(broken),
-            VolumeNode(runtime, broken, broken, lambda: None, self.guard),
+            VolumeNode(broken, broken, lambda: None, self.guard),
         )
         self.guard.trust_managers([self.bundle_by_caller["other manager"].identity.node_id])
         self.port = 0

@@ -60,8 +60,9 @@ class FakeNode:
         self.config = AgentConfig()
         self.rows: dict[tuple[str, str], bytes] = {}
         self.containers: dict[str, Container] = {}
-        # The node's volumes by name. A task's volume has the same name as the task.
-        self.volumes: dict[str, api.NodeVolume] = {}
+        self.outside_volumes: set[str] = set()
+        self.generations: dict[str, events.StoredGeneration] = {}
+        # If this is True, each task writes to a volume that has the task's name.
         self.declares_volume = False
         self.outside_writer_by_volume: dict[str, str] = {}
         self.manager = ManagerSide()
@@ -99,11 +100,12 @@ class FakeNode:
                 managers=self.managers,
                 certificate_role=api.NODE_ROLE_WORKER,
                 description=api.NodeDescription(
-                    hostname="host1", volumes=self.volumes.values(), data_path=self.data_path
+                    hostname="host1", outside_volumes=self.outside_volumes, data_path=self.data_path
                 ),
                 address="10.0.0.1",
                 grpc_ports=[2382],
                 boot=self.boot,
+                generations=dict(self.generations),
             )
         )
 
@@ -203,17 +205,29 @@ class FakeNode:
         if task_id in self.prepare_fails:
             return events.PrepareFailed(task_id, *self.prepare_fails[task_id])
         self.containers.setdefault(task_id, Container())
-        if not self.declares_volume:
-            return events.Prepared(task_id)
-        volume = api.NodeVolume(name=task_id, service_id=f"svc-{task_id}", slot=effect.run.slot)
-        self.volumes[task_id] = volume
-        return events.Prepared(task_id, [volume], [volume.name])
+        return events.Prepared(task_id, [task_id] if self.declares_volume else [])
+
+    def _do_ListGenerations(self, _: effects.ListGenerations) -> events.Event:
+        return events.GenerationsListed(dict(self.generations))
+
+    def _do_StoreManifest(self, effect: effects.StoreManifest) -> events.Event:
+        key, stored = effect.generation_id, self.generations
+        _, names, is_complete = stored.get(key, events.StoredGeneration())
+        for name, source in () if is_complete else effect.manifest.generation.takes.items():
+            names |= stored[source].volumes & {name}
+            stored[source] = stored[source]._replace(volumes=stored[source].volumes - {name})
+        stored[key] = events.StoredGeneration(effect.manifest, names, is_complete=True)
+        return events.GenerationChanged(key)
+
+    def _do_DeleteGeneration(self, effect: effects.DeleteGeneration) -> events.Event:
+        del self.generations[effect.generation_id]
+        return events.GenerationChanged(effect.generation_id)
 
     def _do_FindOutsideWriters(self, effect: effects.FindOutsideWriters) -> events.Event:
         return events.OutsideWritersFound(effect.task_id, dict(self.outside_writer_by_volume))
 
     def _do_ListVolumes(self, effect: effects.ListVolumes) -> events.Event:
-        return events.VolumesListed(list(self.volumes.values()))
+        return events.VolumesListed(list(self.outside_volumes))
 
     def _do_Start(self, effect: effects.Start) -> events.Event:
         task_id = effect.task_id
@@ -376,12 +390,17 @@ class FakeNode:
             )
         )
 
+    def send_data(self, **fields: object) -> None:
+        self.send_change(data=api.DataAssignments(**fields))
+        self.settle()
+
     def assign(
         self,
         task_id: str,
         spec: api.ServiceSpec | None = None,
         desired: api.TaskState.ValueType = api.TASK_STATE_RUNNING,
         addresses: Sequence[api.NetworkAddress] = (),
+        volumes: Sequence[api.TaskVolume] = (),
     ) -> api.Task:
         spec = spec or api.ServiceSpec()
         spec.annotations.name = spec.annotations.name or "web"
@@ -398,6 +417,7 @@ class FakeNode:
             revision=1,
             desired_state=desired,
             addresses=addresses,
+            volumes=volumes,
             status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED),
         )
         self.manager.tasks[task_id] = task

@@ -284,16 +284,6 @@ def test_changes_of_the_machine_reach_the_manager(world):
     )
 
 
-def test_hello_carries_the_volume_marks_after_a_restart(world):
-    marks = api.VolumeMarks(marks=[{"name": "data", "abandoned": True}])
-    world.send_change(volume_marks=marks)
-    world.send_change()
-    world.settle()
-    world.crash()
-    world.start()
-    assert world.of(effects.Send)[-1].message.hello.volume_marks == marks
-
-
 def test_image_duties_are_passed_on(world):
     world.receive(image_duties=api.ImageDuties(keep=["a"], forget=["b"]))
     assert world.of(effects.KeepImages) == [effects.KeepImages(["a"], ["b"], [])]

@@ -1,20 +1,9 @@
-"""Tests of how an agent reports its volumes."""
+"""Tests of how an agent reports the volumes that are outside the cluster."""
 
 from __future__ import annotations
 
-import pytest
-
-from swarm import api
 from swarm.worker.core import effects, events
 from swarm.worker.core.volumes import SCAN_MAX_S, SCAN_S
-
-BY_HAND = api.NodeVolume(name="by-hand")
-
-
-@pytest.fixture
-def world(world):
-    world.declares_volume = True
-    return world
 
 
 def reported(world) -> list[str]:
@@ -25,58 +14,35 @@ def reported(world) -> list[str]:
         if kind in ("hello", "description"):
             told = message.hello.description if kind == "hello" else message.description
             assert told.hostname == "host1"
-            names = [volume.name for volume in told.volumes]
+            names = list(told.outside_volumes)
     return names
 
 
-def test_managers_know_a_volume_before_its_task_runs(world):
-    world.assign("t1")
-    world.pass_time(1)
-    assert world.status("t1").state == api.TASK_STATE_RUNNING
-    heard = world.manager.heard
-    told = next(i for i, m in enumerate(heard) if m.description.volumes)
-    assert heard[told].description.volumes[0] == api.NodeVolume(
-        name="t1", service_id="svc-t1", slot=1
-    )
-    states = [u.status.state for m in heard[:told] for u in m.statuses.updates]
-    assert api.TASK_STATE_RUNNING not in states
-
-
 def test_restarted_agent_reports_all_volumes_in_hello(world):
-    world.volumes["by-hand"] = BY_HAND
+    world.outside_volumes.add("by-hand")
     world.crash()
     world.manager.heard.clear()
     world.start()
     world.settle()
-    assert [v.name for v in world.manager.heard[0].hello.description.volumes] == ["by-hand"]
+    assert world.manager.heard[0].hello.description.outside_volumes == ["by-hand"]
 
 
 def test_manually_added_and_removed_volumes_are_noticed(world):
-    world.volumes["by-hand"] = BY_HAND
+    world.outside_volumes.add("by-hand")
     world.pass_time(SCAN_S + 1)
     assert reported(world) == ["by-hand"]
-    world.volumes.clear()
+    world.outside_volumes.clear()
     world.pass_time(SCAN_S + 1)
     assert reported(world) == []
 
 
 def test_volume_removed_by_a_user_is_gone_immediately(world):
-    world.volumes["by-hand"] = BY_HAND
+    world.outside_volumes.add("by-hand")
     world.pass_time(SCAN_S + 1)
-    del world.volumes["by-hand"]
+    world.outside_volumes.clear()
     world.give(events.VolumesRemoved())
     world.settle()
     assert reported(world) == []
-
-
-def test_volume_created_during_a_scan_is_kept(world):
-    world.held = {effects.ListVolumes}
-    world.pass_time(SCAN_S + 1)
-    world.assign("t1")
-    world.pass_time(1)
-    world.pending.clear()
-    world.give(events.VolumesListed([]))  # This scan began before the volume was created.
-    assert reported(world) == ["t1"]
 
 
 def test_failed_volume_scan_is_retried(world):
@@ -85,7 +51,7 @@ def test_failed_volume_scan_is_retried(world):
     world.pending.clear()
     world.give(events.VolumesListFailed("the engine is away"))
     assert "the engine is away" in world.of(effects.Warn)[-1].message
-    world.volumes["by-hand"] = BY_HAND
+    world.outside_volumes.add("by-hand")
     world.release(effects.ListVolumes)
     world.pass_time(SCAN_S + 1)
     assert reported(world) == ["by-hand"]

@@ -208,14 +208,11 @@ def test_ports_are_listened_on_once_per_way_of_publishing():
     assert task_run(a_task(), spec, NODE).ports == (Port(80), Port(53, "udp"))
 
 
-@pytest.mark.parametrize(
-    ("mode", "slot"),
-    [("replicated", 2), ("global_service", 2), ("replicated_job", None), ("global_job", None)],
-)
-def test_anonymous_volumes_belong_to_a_slot_except_in_jobs(mode: str, slot: int | None):
+@pytest.mark.parametrize("mode", ["replicated", "global_service", "replicated_job", "global_job"])
+def test_only_a_job_has_scratch_volumes(mode: str):
     spec = api.ServiceSpec()
     getattr(spec, mode).SetInParent()
-    assert task_run(a_task(), spec, NODE).slot == slot
+    assert task_run(a_task(), spec, NODE).has_scratch_volumes == mode.endswith("job")
 
 
 @pytest.mark.parametrize(
@@ -290,10 +287,3 @@ def test_deployer_only_lowers_limits_on_processes_and_logs(confined, wanted, exp
 
 def test_deployer_without_log_options_gets_the_defaults():
     assert not task_run(a_task(), api.ServiceSpec(confined=True), NODE).log_driver.options
-
-
-def test_runtime_learns_which_volumes_must_exist():
-    volumes = [{"name": "old", "must_exist": True}, {"name": "anonymous", "service_id": "s1"}]
-    run = task_run(a_task(volumes=volumes), api.ServiceSpec(), NODE)
-    assert run.required_volumes == ("old",)
-    assert [volume.name for volume in run.anonymous_volumes] == ["anonymous"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
-from swarm.model.limits import VOLUME_TARGET_MAX
 from swarm.model.services.containers import new_container_spec
 from swarm.worker.core import effects, events
 from swarm.worker.runtime.driver import HealthStatus, Started
@@ -427,14 +426,10 @@ def test_status_says_where_anonymous_volumes_are_mounted(world):
     world.held = {effects.Prepare}
     world.assign("t1", desired=api.TASK_STATE_READY)
     world.settle()
-    longest = "/" * VOLUME_TARGET_MAX
-    targets = {"named": "/data", "fits": longest, "too-long": longest + "x"}
-    volumes = [api.NodeVolume(name=name, service_id="s" * (name != "named")) for name in targets]
-    world.answer(
-        effects.Prepare, events.Prepared("t1", volumes, targets=targets, found_paths=["/srv"])
-    )
+    targets = {"web.data": "/data"}
+    world.answer(effects.Prepare, events.Prepared("t1", targets=targets, found_paths=["/srv"]))
     world.pass_time(1)
-    assert world.status("t1").targets == {"fits": longest}
+    assert world.status("t1").targets == targets
     assert world.status("t1").found_paths == ["/srv"]
     assert not world.status("t1").never_started
 

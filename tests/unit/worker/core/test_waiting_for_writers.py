@@ -4,9 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.model.services.settings import MULTI_WRITER
-from swarm.worker.core import effects, events
-
-INSTALL = api.VolumeStep(id="i", transfer_id="t", volumes=["old"], install=api.InstallStep())
+from swarm.worker.core import effects
 
 
 @pytest.fixture
@@ -67,19 +65,3 @@ def test_running_task_is_adopted_while_a_writer_stops(world):
     world.start()
     world.pass_time(1)
     assert world.core.tasks["colocated"].running
-
-
-@pytest.mark.parametrize("shares", [True, False])
-def test_task_waits_while_its_volume_is_replaced(world, shares: bool):
-    world.withdraw("old")
-    steps = api.VolumeSteps(steps=[INSTALL], transfer_ids=["t"])
-    version = world.manager.revision = world.manager.revision + 1
-    world.receive(
-        assignments=api.Assignments(incarnation=1, store_version=version, volume_steps=steps)
-    )
-    world.pass_time(1)
-    assign(world, "new", shares=shares)
-    assert list_started(world) == []
-    world.give(events.StepEnded(api.StepResult(step_id="i")))
-    world.settle()
-    assert list_started(world) == ["new"]

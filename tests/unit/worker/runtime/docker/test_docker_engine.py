@@ -204,31 +204,18 @@ def a_volume(
     return shown | {"Mountpoint": f"/nowhere/volumes/{name}/_data"}
 
 
-async def test_only_volumes_on_local_disk_are_reported(
+async def test_volumes_of_others_are_outside_unless_empty(
     engine: Engine, runtime: DockerRuntime, tmp_path: Path
 ) -> None:
+    (empty := tmp_path / "empty").mkdir()
     engine.volumes = [
         a_volume("by-hand"),
-        a_volume("ours", "cluster"),
-        a_volume("folder", type="none", o="bind,rw", device=str(tmp_path)),
-        a_volume("partition", type="ext4", device="/dev/sdb1"),
-        # The remaining volumes belong to someone else or aren't on the local disk.
-        a_volume("0" * 64),
         a_volume("theirs", "another"),
-        a_volume("plugin", driver="rexray"),
-        a_volume("server", type="nfs", o="addr=10.0.0.1,rw", device=":/data"),
-        a_volume("windows", type="cifs", device="//server/data"),
-        a_volume("memory", type="tmpfs", device="tmpfs"),
+        a_volume("plugin", driver="rexray") | {"Mountpoint": str(empty)},
+        a_volume("server", type="nfs", device=":/data") | {"Mountpoint": str(empty)},
+        a_volume("ours", "cluster"),
+        a_volume("0" * 64),
+        a_volume("empty") | {"Mountpoint": str(empty)},
+        a_volume("generation") | {"Labels": {"swarm.binding": "a former node"}},
     ]
-    names = [volume.name for volume in await runtime.volumes.on_disk()]
-    assert names == ["by-hand", "ours", "folder", "partition"]
-
-
-async def test_volume_of_another_cluster_is_reported_once_used(
-    engine: Engine, runtime: DockerRuntime
-) -> None:
-    """A recreated cluster must track its old volumes, because Docker can't relabel them."""
-    engine.volumes = [a_volume("db", "before"), a_volume("db2", "before")]
-    assert await runtime.volumes.on_disk() == []
-    assert [volume.name for volume in await runtime.volumes.on_disk(["db"])] == ["db"]
-    assert [volume.name for volume in await runtime.volumes.on_disk()] == ["db"]
+    assert await runtime.volumes.list_outside() == ["by-hand", "theirs", "plugin", "server"]

@@ -11,8 +11,9 @@ import pytest
 
 from swarm import api
 from swarm.node.state import StateFolder
-from swarm.worker.runtime.driver import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused, TaskRun
 from swarm.worker.runtime.oci.volumes import OciVolumes
+from swarm.worker.volumes.store import STORE_FOLDER
 from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
@@ -23,9 +24,13 @@ def mount(name: str, **labels: str) -> api.Mount:
     return api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", source=name, volume_labels=labels)
 
 
+def a_run(*mounts: api.Mount) -> TaskRun:
+    return TaskRun("t2", "t2", api.ContainerSpec(mounts=mounts))
+
+
 def made(volumes: OciVolumes, *mounts: api.Mount) -> None:
     """Create volumes in the same way as preparing a container does."""
-    volumes.claim(mounts)
+    volumes.claim(a_run(*mounts))
     for one in mounts:
         folder = volumes.directory / one.source
         folder.mkdir(parents=True, exist_ok=True)
@@ -64,7 +69,7 @@ async def test_volume_of_a_current_or_pending_task_is_kept(tmp_path: Path) -> No
     volumes = OciVolumes(tmp_path, "c", lambda: {name: list(ids) for name, ids in users.items()})
     made(volumes, mount("db"), mount("logs"))
     with volumes.reserve_for(
-        "t2", [mount("logs"), api.Mount(type=api.MOUNT_TYPE_BIND, target="/etc", source="/etc")]
+        a_run(mount("logs"), api.Mount(type=api.MOUNT_TYPE_BIND, target="/etc", source="/etc"))
     ):
         assert [volume.in_use for volume in await volumes.list()] == [True, True]
         for name, user in (("db", "t1"), ("logs", "t2")):
@@ -121,27 +126,15 @@ async def test_nothing_but_volumes_is_removed(tmp_path: Path, name: str) -> None
 async def test_a_node_that_joins_its_swarm_again_has_its_volumes(tmp_path: Path) -> None:
     """Volumes survive leaving the cluster, so the next agent finds them again."""
     state = StateFolder(tmp_path)
-    slot = {
-        "com.docker.volume.anonymous": "",
-        "com.docker.swarm.service.id": "s",
-        "swarm.slot": "2",
-    }
-    before = OciVolumes(state.volumes, "swarm", dict)
-    made(
-        before,
-        mount("db"),
-        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", source="cafe", volume_labels=slot),
-    )
-    others = [await before.find_spare_folder() / "kept", state.backups / "target"]
+    made(OciVolumes(state.volumes, "swarm", dict), mount("db"))
+    (state.volumes / "empty").mkdir()
+    others = [state.worker / STORE_FOLDER / "g1", state.backups / "target"]
     for folder in others:
         folder.mkdir(parents=True)
     state.forget_all()
     assert all(folder.exists() for folder in others)
-    for cluster, names in (("swarm", ["cafe", "db"]), ("another", [])):
-        found = await OciVolumes(state.volumes, cluster, dict).on_disk()
-        assert [volume.name for volume in found] == names
-    (cafe,) = await before.on_disk(["cafe", "no-such"])
-    assert cafe == api.NodeVolume(name="cafe", service_id="s", slot=2)
+    for cluster, names in (("swarm", []), ("another", ["db"])):
+        assert await OciVolumes(state.volumes, cluster, dict).list_outside() == names
 
 
 async def test_record_without_volume_is_ignored(
@@ -149,11 +142,11 @@ async def test_record_without_volume_is_ignored(
 ) -> None:
     """Simulate a power failure between writing a volume's record and creating its folder."""
     volumes = OciVolumes(tmp_path, "c", dict)
-    volumes.claim([mount("db", of="before")])
-    assert await volumes.on_disk() == []
+    volumes.claim(a_run(mount("db", of="before")))
+    assert await volumes.list() == []
     made(volumes, mount("db", of="now"))
-    volumes.claim([mount("db", of="now")])
-    volumes.claim([mount("db", of="later")])
+    volumes.claim(a_run(mount("db", of="now")))
+    volumes.claim(a_run(mount("db", of="later")))
     (volume,) = await volumes.list()
     assert volume.labels == {"of": "now"}
 
@@ -162,9 +155,9 @@ def test_claim_adds_the_options_that_last_worked(tmp_path: Path) -> None:
     volumes, options = OciVolumes(tmp_path, "ours", dict), {"type": "tmpfs", "device": "tmpfs"}
     first = mount("db")
     first.volume_options.update(options)
-    volumes.claim([first])
+    volumes.claim(a_run(first))
     (tmp_path / "db").mkdir()
-    assert volumes.claim([mount("db")]) == (mount("db"),), "the options haven't worked yet"
+    assert volumes.claim(a_run(mount("db"))) == (mount("db"),), "the options haven't worked yet"
     volumes.record_options([first])
     volumes.record_options([mount("db")])
-    assert volumes.claim([mount("db")]) == (first,)
+    assert volumes.claim(a_run(mount("db"))) == (first,)
