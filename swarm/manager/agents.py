@@ -15,9 +15,9 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from itertools import islice
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import grpc.aio
 
@@ -29,10 +29,14 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import Background
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.manager import Manager
 from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, USAGE_REPORTS_MAX
 from swarm.model.networks.networks import has_networks
+
+if TYPE_CHECKING:
+    from swarm.api.v1.volume_pb2_grpc import VolumeNodeAsyncStub
 
 log = logging.getLogger(__name__)
 
@@ -224,7 +228,7 @@ class NodeVolumes:
         async def ask(channel: grpc.aio.Channel, node_id: str) -> api.NodeVolumesResponse:
             request = api.NodeVolumesRequest()
             answer = await VolumeNodeStub(channel).List(request, timeout=_VOLUME_TIMEOUT_S)
-            for one in (*answer.volumes, *answer.kept):
+            for one in answer.volumes:
                 one.node_id = node_id
             return answer
 
@@ -245,11 +249,37 @@ class NodeVolumes:
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_VOLUME_TIMEOUT_S)
             for removal in answer.removals:
                 removal.node_id = node_id
-            asked = {*request.names, *request.kept_ids}
-            return [removal for removal in answer.removals if removal.name in asked]
+            asked = {(place.name, place.generation_id) for place in request.volumes}
+            return [one for one in answer.removals if (one.name, one.generation_id) in asked]
 
         answers = await self._agents.ask(self._agents.addresses(requests), ask, _VOLUME_TIMEOUT_S)
         return [removal for removals in answers.values() for removal in removals]
+
+    async def measure(self, found: Sequence[api.GenerationView]) -> None:
+        """Fill in the sizes and times of the generations whose nodes answer."""
+        by_place = {(one.node_id, one.id): one for one in found}
+
+        async def ask(channel: grpc.aio.Channel, node_id: str) -> None:
+            request = api.NodeGenerationsRequest(ids=[key for at, key in by_place if at == node_id])
+            answer = await VolumeNodeStub(channel).Measure(request, timeout=_DISK_TIMEOUT_S)
+            clamp_message(answer, FROM_NODE)
+            for one in answer.generations:
+                if (shown := by_place.get((node_id, one.id))) is not None:
+                    shown.size_bytes, shown.written_at_ns = one.size_bytes, one.written_at_ns
+
+        addresses = self._agents.addresses({one.node_id for one in found})
+        await self._agents.ask(addresses, ask, _DISK_TIMEOUT_S)
+
+    @asynccontextmanager
+    async def connect(self, node_id: str) -> AsyncGenerator[VolumeNodeAsyncStub]:
+        """Yield a stub for one node. Raise InvalidRequest if the node or its call fails."""
+        if (address := self._agents.addresses([node_id]).get(node_id)) is None:
+            raise FailedPrecondition("The node that gets the data can't be reached.")
+        async with self._agents.open_channel(address, node_id) as channel:
+            try:
+                yield VolumeNodeStub(channel)
+            except grpc.aio.AioRpcError as error:
+                raise FailedPrecondition(error.details() or "The node has failed.") from None
 
     async def ask_progress(
         self, node_ids: Collection[str]

@@ -14,9 +14,10 @@ from swarm import api
 from swarm.host.background import cooperative_iter
 from swarm.host.metrics import Definition, MetricGroup
 from swarm.manager.core.consensus.raft import Status
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.coverage import judge_coverage
 from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
-from swarm.manager.core.volumes.coverage import judge_service_coverage
 from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND, UPDATE_STATE
 from swarm.model.nodes.conditions import conditions_of, is_blocked
@@ -181,7 +182,9 @@ class LeaderMetrics:
         yield _UPDATE_STATE, (*labels, UPDATE_STATE.name_of(service.update.state)), 1
         yield _WAITING, labels, store.count_unscheduled(service.id)
         yield _FAILURES, labels, self._failures_by_service_id[service.id]
-        judged = judge_service_coverage(store, service, time.time_ns())
+        judged = [
+            judge_coverage(store, row, time.time_ns()) for row in rows.of_service(store, service)
+        ]
         if wanted := [one for one in judged if one.planned_target or one.problem]:
             yield _BACKUP_TIME, labels, min(one.last.taken_at_ns for one in wanted) / NS_PER_SECOND
             yield _BACKUP_FAILED, labels, any(one.problem and not one.is_warning for one in wanted)

@@ -83,7 +83,6 @@ class DiskItem(_message.Message):
     SHARED_BYTES_FIELD_NUMBER: _builtins.int
     IN_USE_FIELD_NUMBER: _builtins.int
     CONFIG_DIGEST_FIELD_NUMBER: _builtins.int
-    ALIAS_FIELD_NUMBER: _builtins.int
     kind: Global___DiskItemKind.ValueType
     id: _builtins.str
     """An image's digest, or the id that Docker's clients see for a container."""
@@ -98,8 +97,6 @@ class DiskItem(_message.Message):
     """
     config_digest: _builtins.str
     """The id that `image ls` shows for an image of the cluster."""
-    alias: _builtins.str
-    """The name that `volume ls` shows for a volume."""
     @_builtins.property
     def stacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -113,11 +110,10 @@ class DiskItem(_message.Message):
         shared_bytes: _builtins.int = ...,
         in_use: _builtins.bool = ...,
         config_digest: _builtins.str = ...,
-        alias: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alias", b"alias", "config_digest", b"config_digest", "id", b"id", "in_use", b"in_use", "kind", b"kind", "name", b"name", "shared_bytes", b"shared_bytes", "size_bytes", b"size_bytes", "stacks", b"stacks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_digest", b"config_digest", "id", b"id", "in_use", b"in_use", "kind", b"kind", "name", b"name", "shared_bytes", b"shared_bytes", "size_bytes", b"size_bytes", "stacks", b"stacks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -112,7 +112,7 @@ def _stack_rows(usage: api.NodeDiskUsage) -> Iterator[Row]:
 
 def _item_row(usage: api.NodeDiskUsage, item: api.DiskItem) -> Row:
     is_image = item.kind == api.DISK_ITEM_KIND_IMAGE
-    name = item.alias or item.name
+    name = item.name
     return {
         "Node": usage.hostname,
         "Type": _NAMES_BY_KIND[item.kind][0],

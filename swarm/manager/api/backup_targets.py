@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
 import grpc.aio
@@ -12,24 +12,22 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader, slow_on_leader
-from swarm.manager.core.controlapi import backup_targets, objects, resolve, series, stack_backups
-from swarm.manager.core.controlapi.transfers import Subject
-from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
+from swarm.manager.core.controlapi import backup_targets, objects, resolve, restores, series
+from swarm.manager.core.controlapi.ownership import stack_of_owner
+from swarm.manager.core.datasets.coverage import judge_state_coverage, judge_volumes
+from swarm.manager.core.datasets.rows import list_users
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.requests import rights
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.store import is_down, redacted
 from swarm.manager.core.transfers.steps import open_as_owner
-from swarm.manager.core.volumes.anonymous import alias_of
-from swarm.manager.core.volumes.coverage import judge_coverage, judge_state_coverage
 from swarm.manager.image_nodes import ImageNodes
 from swarm.model.limits import REPOSITORY_WORK_S_MAX
 from swarm.model.stacks.stacks import owns_stack
 from swarm.model.transfers import PROBE_REPOSITORY
 
-# Each restic needs a core and 64 MB to stretch the password.
-_READS_AT_ONCE = 3
-_RECORDS_PER_TURN = 50
+_DATASETS_PER_TURN = 50
 
 
 @dataclass
@@ -105,59 +103,65 @@ class BackupTargetMethods(ControlRequests):
         self, request: api.ListCoverageRequest, context: CallContext
     ) -> api.ListCoverageResponse:
         await self.read(context)
-        user, now_ns = rights.user_of(self.store, context.caller), time.time_ns()
-        rows = cooperative_iter(self.store.rows(api.VolumeRecord), _RECORDS_PER_TURN)
-        judged = [judge_coverage(self.store, row, now_ns) async for row in rows]
-        found = [judge_state_coverage(self.store, now_ns), *(c for c in judged if c.service_name)]
-        shown = (one for one in found if is_admin(user) or owns_stack(user, one.stack))
+        store, now_ns = self.store, time.time_ns()
+        found = [judge_state_coverage(store, now_ns)]
+        async for dataset in cooperative_iter(store.rows(api.Dataset), _DATASETS_PER_TURN):
+            judged = judge_volumes(store, dataset, now_ns) if dataset.node_id else {}
+            used = (one.name for one in dataset.volumes if judged and any(list_users(store, one)))
+            found += (judged[name] for name in used)
+        shown = (one for one in found if self._may_see(context, one.owner))
         return api.ListCoverageResponse(coverage=sorted(shown, key=lambda one: one.name))
 
     async def ListBackups(
         self, request: api.ListBackupsRequest, context: CallContext
     ) -> api.ListBackupsResponse:
-        await self.read(context)
-        if request.stack:
-            sets = stack_backups.list_sets(await self._read_stack(request.stack, request.origin))
-            return api.ListBackupsResponse(stack_backups=[s.to_message(self.store) for s in sets])
-        subject = Subject(self.store, request.volume, request.node)
-        target, repository = subject.find_origin(request.origin)
-        found = await self._read_repository(target, repository)
-        backups = [one for one in found if not request.volume or subject.source_in(one)]
-        living = series.list_living_series(self.store, repository, found)
-        for backup in backups:
-            backup.volumes[:] = [alias_of(self.store, name) for name in backup.volumes]
+        target, repository, found = await self._read_own(request, context)
+        living = series.list_living_series(self.store, repository)
+        for backup in found:
             backup.has_series_ended = backup.series not in living
-        return api.ListBackupsResponse(backups=backups, origin=f"{target.name}/{repository}")
+        return api.ListBackupsResponse(backups=found, target_name=target.name)
+
+    async def ReadBackup(
+        self, request: api.ReadBackupRequest, context: CallContext
+    ) -> AsyncIterator[api.ReadBackupResponse]:
+        target, repository, found = await self._read_own(request, context)
+        dump = restores.find_file(self.store, request, found)
+        dump.repository.CopyFrom(open_as_owner(self.store, target, repository))
+        try:
+            async with self.image_nodes.local_channel() as channel:
+                async for piece in VolumeNodeStub(channel).DumpBackup(dump):
+                    yield piece
+        except grpc.aio.AioRpcError as error:
+            raise FailedPrecondition(f"On {self.manager.hostname}: {error.details()}") from None
 
     async def PruneBackups(
         self, request: api.PruneBackupsRequest, context: CallContext
     ) -> api.PruneBackupsResponse:
-        if not request.origin.partition("/")[2]:
-            raise InvalidRequest("Name a repository as TARGET/SERVICE.")
-        await self.read(context)
-        origin = Subject(self.store, "").find_origin(request.origin)
-        found = await self._read_repository(*origin)
+        target, repository, found = await self._read_own(request, context)
         await self.read(context)  # A backup may have begun a series meanwhile.
-        pruned = series.choose_pruned(self.store, request, origin, found)
+        pruned = series.choose_pruned(self.store, request, (target, repository), found)
         if pruned and not request.dry_run:
-            await self._read_repository(*origin, forget_ids=[one.id for one in pruned])
+            await self._read_repository(target, repository, forget_ids=[one.id for one in pruned])
         return api.PruneBackupsResponse(backups=pruned)
+
+    def _may_see(self, context: CallContext, owner: api.DatasetOwner) -> bool:
+        user = rights.user_of(self.store, context.caller)
+        return is_admin(user) or owns_stack(user, stack_of_owner(owner))
+
+    async def _read_own(
+        self,
+        request: api.ListBackupsRequest | api.ReadBackupRequest | api.PruneBackupsRequest,
+        context: CallContext,
+    ) -> tuple[api.BackupTarget, str, list[api.VolumeBackup]]:
+        """Return the target and repository that a request means, and the caller's backups there."""
+        await self.read(context)
+        target, repository = restores.find_origin(self.store, request.name, request.target)
+        found = await self._read_repository(target, repository)
+        return target, repository, [one for one in found if self._may_see(context, one.owner)]
 
     async def _probe_target(self, target: api.BackupTarget) -> None:
         """Raise InvalidRequest unless the target's address, keys and password work."""
         await self._read_repository(target, PROBE_REPOSITORY, create=not self.store.is_test_restore)
-
-    async def _read_stack(self, stack: str, target_name: str) -> stack_backups.Found:
-        origins = stack_backups.find_origins(self.store, stack, target_name)
-        found: dict[stack_backups.Origin, Sequence[api.VolumeBackup]] = {}
-        for start in range(0, len(origins), _READS_AT_ONCE):
-            batch = origins[start : start + _READS_AT_ONCE]
-            reads = (
-                self._read_repository(objects.require(self.store, api.BackupTarget, key), name)
-                for key, name in batch
-            )
-            found.update(zip(batch, await asyncio.gather(*reads), strict=True))
-        return found
 
     async def _read_repository(
         self,

@@ -11,7 +11,6 @@ from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.controlapi.unused_images import describe_item
 from swarm.manager.core.controlapi.volumes import NeededVolumes
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.volumes.anonymous import alias_of
 
 
 @dataclass
@@ -35,5 +34,4 @@ class DiskMethods(ControlRequests):
                     await asyncio.sleep(0)  # An image of many services must not hold up Raft.
                 elif item.kind == api.DISK_ITEM_KIND_VOLUME:
                     item.in_use |= needed.has(node.id, item.name)
-                    item.alias = alias_of(self.store, item.name)
             yield usage

@@ -2,13 +2,12 @@
 
 from swarm import api
 from swarm.manager.api.short_specs import is_small, shorten_spec
+from swarm.manager.core.datasets.rows import list_ties
 from swarm.manager.core.orchestrator.depends_on import describe_wait, is_migration, waited_for
 from swarm.manager.core.orchestrator.health_criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, redacted
 from swarm.manager.core.transfers.drains import find_unmoved
-from swarm.manager.core.volumes.anonymous import alias_of
-from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
 from swarm.model.limits import LISTED_LABELS_BYTES_MAX
 from swarm.model.services.modes import desired_tasks, is_job
@@ -22,7 +21,7 @@ def node_view(node: api.Node, manager: Manager) -> api.NodeView:
         node=node,
         manager=None if member is None else manager_view(member, manager),
         volumes_to_move=sorted(
-            alias_of(manager.store, row.name) for row in find_unmoved(manager.store, node)
+            volume.name for row in find_unmoved(manager.store, node) for volume in row.volumes
         ),
     )
 
@@ -81,7 +80,7 @@ def task_view(
         spec=short_spec or view.spec(task.service_id, task.revision),
         node_down=is_on_down_node(view, task),
         left_as_is=is_left_as_is(view, task),
-        is_stateful=bool(records_of_task(view, task)),
+        is_stateful=bool(list_ties(view, task)),
     )
     service = view.service(task.service_id)
     if service is None or task.status.err:

@@ -8,10 +8,14 @@ from swarm import api
 from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
-from swarm.manager.core.controlapi import volume_choices, volumes
+from swarm.manager.core.controlapi import data_references, visible_data, volumes
+from swarm.manager.core.controlapi.ownership import stack_of_owner
+from swarm.manager.core.requests import rights
+from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.store import is_down
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.volumes.anonymous import alias_of
+from swarm.model.stacks.stacks import owns_stack
+from swarm.model.units import truncate_id
 
 
 @dataclass
@@ -48,18 +52,14 @@ class VolumeMethods(ControlRequests):
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: hostname_of(node) for node in store.nodes()}
         listed = {node_id: answer.volumes for node_id, answer in found.items()}
-        recorded = volumes.with_records(store, listed, time.time_ns())
+        recorded = volumes.with_datasets(store, listed, time.time_ns())
         answer = api.ListVolumesResponse(
             volumes=volumes.with_definitions(store, recorded),
-            kept=[folder for answer in found.values() for folder in answer.kept],
             missing_nodes=[hostnames[key] for key in hostnames if key not in found],
         )
         for volume in answer.volumes:
             volume.hostname = hostnames.get(volume.node_id) or volume.hostname
             volume.dangling = not (volume.in_use or needed.has(volume.node_id, volume.name))
-        for folder in answer.kept:
-            folder.hostname = hostnames.get(folder.node_id, "")
-            folder.volumes[:] = [alias_of(store, name) for name in folder.volumes]
         return answer
 
     @on_leader
@@ -68,50 +68,66 @@ class VolumeMethods(ControlRequests):
     ) -> api.RemoveVolumesResponse:
         await self.manager.read(READ_TIMEOUT_S)
         store = self.store
-        if not request.dangling:
-            volumes.check_free(store, request.volumes)
+        # Without `dangling`, a volume in use fails the request.
+        volumes.check_free(
+            store, [one for one in request.volumes if not (request.dangling and one.name)]
+        )
         needed = volumes.NeededVolumes(store) if request.dangling else None
         going = defaultdict[str, api.RemoveNodeVolumesRequest](api.RemoveNodeVolumesRequest)
-        for place in request.kept:
-            going[place.node_id].kept_ids.append(place.name)
         removals: list[api.VolumeRemoval] = []
         for place in request.volumes:
-            removal = api.VolumeRemoval(name=place.name, node_id=place.node_id)
+            removal = api.VolumeRemoval(
+                name=place.name, node_id=place.node_id, generation_id=place.generation_id
+            )
+            what = (
+                f"Volume {place.name}"
+                if place.name
+                else f"Generation {truncate_id(place.generation_id)}"
+            )
             node = store.node(place.node_id)
             if needed is not None and needed.has(place.node_id, place.name):
-                removal.refusal = (
-                    f"Volume {place.name} was not removed, because a service needs it now."
-                )
+                removal.refusal = f"{what} was not removed, because a service needs it now."
             elif node is None:  # No node of the cluster has this volume, so no data is removed.
                 removal.reclaimed_bytes = 0
             elif is_down(node):
                 removal.refusal = (
-                    f"Volume {place.name} was not removed from {hostname_of(node)}, because the "
+                    f"{what} was not removed from {hostname_of(node)}, because the "
                     "node is down. Start the node, or remove it with `swarmctl node rm`."
                 )
             else:
-                going[place.node_id].names.append(place.name)
+                going[place.node_id].volumes.append(place)
                 continue
             removals.append(removal)
         if request.dry_run:
             return api.RemoveVolumesResponse(removals=[one for one in removals if one.refusal])
         removals += await self.node_volumes.remove(going)
-        names = {place.name for place in request.volumes}
-        removed = [one for one in removals if not one.refusal and one.name in names]
+        removed = [one for one in removals if not one.refusal]
         await self.commit(caller, "", lambda: volumes.forget(self.store, removed, caller.who))
         return api.RemoveVolumesResponse(removals=removals)
 
+    async def ListGenerations(
+        self, request: api.ListGenerationsRequest, context: CallContext
+    ) -> api.ListGenerationsResponse:
+        await self.read(context)
+        store, user = self.store, rights.user_of(self.store, context.caller)
+        owner = data_references.find_repository(store, request.name) if request.name else ""
+        found = [
+            one
+            for _, one in data_references.list_generations(store)
+            if owner in ("", one.owner.name) or request.name in one.volumes
+            if is_admin(user) or owns_stack(user, stack_of_owner(one.owner))
+        ]
+        await self.node_volumes.measure(found)
+        found.sort(key=lambda one: (one.owner.name, one.created_at_ns, one.id))
+        return api.ListGenerationsResponse(generations=found)
+
     @on_leader
-    async def ChooseVolumes(
-        self, request: api.ChooseVolumesRequest, caller: api.Caller
-    ) -> api.ChooseVolumesResponse:
-        answer = api.ChooseVolumesResponse()
-
-        def build() -> api.Transaction:
-            transaction = volume_choices.choose(self.store, request, caller.who)
-            answer.ClearField("volumes")
-            answer.volumes.extend(volume_choices.describe_choices(self.store, transaction))
-            return transaction
-
-        await self.commit(caller, request.request_id, build)
-        return answer
+    async def LeaveVolumes(
+        self, request: api.LeaveVolumesRequest, caller: api.Caller
+    ) -> api.LeaveVolumesResponse:
+        await self.commit(
+            caller,
+            request.request_id,
+            lambda: visible_data.allow_leaving(self.store, request, caller.who),
+        )
+        return api.LeaveVolumesResponse()

@@ -290,14 +290,12 @@ class ManagerCore:
             self._close_session(session_id, NODE_TOO_OLD, out)
             return
         if kind != "hello" and not self.sessions.is_open(session_id):
-            return  # Otherwise a node could stay up while a recovered cluster awaits its marks.
+            return  # Otherwise a node could stay up while a recovered cluster awaits its report.
         self._forwarder.add_heartbeat(node_id, session_id, message, now)
         match kind:
             case "hello":
                 hello, row = message.hello, self.store.node(node_id)
-                self._forwarder.add_description(
-                    node_id, hello.description, hello.address, row, hello.volume_marks
-                )
+                self._forwarder.add_description(node_id, hello.description, hello.address, row)
                 older = self.sessions.open_session(session_id, node_id, hello, now)
                 if older is not None:
                     self._close_session(older, "the agent has connected again", out)

@@ -7,8 +7,9 @@ from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 
 
 def volume_to_json(volume: api.Volume) -> Json:
-    has_backups = volume.HasField("backup") or volume.coverage.planned_target
-    backup = {"Backup": _backup_to_json(volume.coverage, volume.backup)} if has_backups else {}
+    coverage = volume.coverage
+    has_backups = coverage.last_target or coverage.planned_target or volume.backup_error
+    backup = {"Backup": _backup_to_json(coverage)} if has_backups else {}
     return backup | {
         "CreatedAt": _time_to_json(volume.created_at_ns),
         "Driver": volume.driver,
@@ -21,19 +22,17 @@ def volume_to_json(volume: api.Volume) -> Json:
     }
 
 
-def _backup_to_json(coverage: api.Coverage, status: api.BackupStatus) -> Json:
+def _backup_to_json(coverage: api.Coverage) -> Json:
     return {
         "Target": coverage.last_target,
-        "Repository": status.repository,
+        "Repository": coverage.owner.name,
         "ID": coverage.last.id,
         "TakenAt": _time_to_json(coverage.last.taken_at_ns),
         "Size": coverage.last.size_bytes,
         "IsRecent": coverage.is_recent,
         "PlannedTarget": coverage.planned_target,
-        "AttemptedAt": _time_to_json(status.attempted_at_ns),
         "Error": "" if coverage.is_warning else coverage.problem,
         "Warning": coverage.problem if coverage.is_warning else "",
-        "CheckedAt": _time_to_json(status.checked_at_ns),
     }
 
 

@@ -6,7 +6,6 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.messages import copy_with
 from swarm.model.services.settings import (
     AUTOSCALE_CPU,
     AUTOSCALE_DOWN_AFTER,
@@ -41,15 +40,6 @@ def most_replicas(spec: api.ServiceSpec) -> int:
     """Return the highest number of replicas that a replicated service can get with this spec."""
     policy = policy_of(spec)
     return policy.replicas_max if policy is not None else spec.replicated.replicas
-
-
-def with_one_replica(spec: api.ServiceSpec) -> api.ServiceSpec:
-    """Return a copy of the spec that has one replica, and doesn't follow its load."""
-    single = copy_with(spec)
-    single.replicated.replicas = 1
-    for setting in _SETTINGS:
-        single.annotations.labels.pop(setting.label, None)
-    return single
 
 
 def describe_autoscaling(service: api.Service) -> str:

@@ -9,23 +9,23 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core.cluster.ca_rotation import find_awaited
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.coverage import judge_coverage, judge_state_coverage
+from swarm.manager.core.datasets.generations import describe_doubt
+from swarm.manager.core.datasets.policy import (
+    labelled_target,
+    left_out_folders,
+    policy_of,
+    specs_of_owner,
+)
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.orchestrator.health_criteria import criteria_of, is_global_without_tasks
 from swarm.manager.core.scheduler.explain import explain_counts
 from swarm.manager.core.scheduler.filters import Reason
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.store.kinds import by_writing_service
+from swarm.manager.core.store.kinds import by_owner_name
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.volumes import marks, records
-from swarm.manager.core.volumes.coverage import judge_service_coverage, judge_state_coverage
-from swarm.manager.core.volumes.groups import group_of
-from swarm.manager.core.volumes.locks import transfers_of
-from swarm.manager.core.volumes.policy import (
-    group_labels,
-    labelled_target,
-    target_name_of,
-)
 from swarm.model.cluster import features
 from swarm.model.cluster.ca import is_rotating
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
@@ -43,6 +43,7 @@ from swarm.model.services.health import (
 )
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.schedules import describe_failed_run, describe_left_out, is_idle
+from swarm.model.services.settings import BACKUP_FOLDERS, SHARED_VOLUMES
 from swarm.model.services.tasks import (
     is_desired_running,
     is_terminal,
@@ -58,7 +59,7 @@ from swarm.model.services.updates import (
     was_rolled_back,
 )
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.transfers import describe_transfer, has_ended, is_backup, is_copy, kind_name
+from swarm.model.transfers import describe_transfer, has_ended, is_backup, kind_name
 from swarm.model.units import (
     NS_PER_HOUR,
     NS_PER_MINUTE,
@@ -66,7 +67,6 @@ from swarm.model.units import (
     blank_unprintable,
     ellipsis,
     human_duration,
-    human_size,
     join_names,
 )
 
@@ -102,31 +102,27 @@ def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
     return _about("cluster", "", "cluster", found)
 
 
-def problems_of_transfers(view: View, volume: str, now_ns: int) -> list[api.Problem]:
-    """Return the problems of the transfers whose first volume has this name."""
-    rows = [row for row in transfers_of(view, volume) if row.volumes[0] == volume]
-    rows.sort(key=lambda row: (row.meta.created_at_ns, row.id))
+def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Problem]:
+    """Return the problems of a stack's or a service's datasets. Each kind appears once."""
+    datasets = rows.of_owner(view, owner_name)
+    found = [*_describe_worst(judge_coverage(view, row, now_ns) for row in datasets)]
+    found += (
+        _problem("data", f"T{describe_doubt(view, row)[1:]}") for row in datasets if row.forks
+    )
+    transfers = view.find(api.Transfer, by_owner_name, owner_name)
     # Only the latest result counts, and a retry that is under way doesn't resolve it.
-    latest = {(row.kind, row.node_id, has_ended(row)): row for row in rows}
-    found: list[api.Problem] = []
-    for row in latest.values():
-        group = group_of(view, row.volumes, row.node_id)
-        # The cluster's state is backed up like a service without labels.
-        is_state = row.kind == api.TRANSFER_KIND_STATE_BACKUP
-        spec = api.ServiceSpec() if is_state else group.lead and group.lead.spec
-        is_planned = spec is not None and bool(target_name_of(view, spec))
-        problem = _examine_transfer(row, now_ns, is_planned=is_planned)
-        if problem is None:
-            continue
-        kind = problem.id
-        for service, spec, _ in group.replicas[:1]:
-            _about(
-                "service", service.id, service.name, [problem], stack_of(spec.annotations.labels)
-            )
-        if not group.replicas:
-            _about("cluster", "", "cluster", [problem])
-        problem.id = f"{kind}:{volume}@{row.node_id}"  # It stays if the service is removed.
-        found.append(problem)
+    by_age = sorted(transfers, key=lambda row: (row.meta.created_at_ns, row.id))
+    for row in {(row.dataset_id, is_backup(row), has_ended(row)): row for row in by_age}.values():
+        found += _examine_transfer(view, row, now_ns)
+    found = list({problem.id: problem for problem in reversed(found)}.values())
+    replicas = (replica for row in datasets for replica in rows.list_replicas(view, row))
+    if found and (first := next(replicas, None)) is not None:
+        stack = stack_of(first.spec.annotations.labels)
+        _about("service", first.service.id, first.service.name, found, stack)
+    else:
+        _about("cluster", "", "cluster", found)
+    for problem in found:
+        problem.id = f"{kind_of(problem.id)}:data of {owner_name}"  # It outlasts the service.
     return found
 
 
@@ -196,13 +192,6 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
                 f"`swarmctl explain service {names[0]}`."
             )
         yield _problem("down", text, NODE_ALERT_DELAY_NS, node.status.changed_at_ns)
-    elif size_bytes := node.description.old_kept_bytes:
-        text = (
-            f"This node still keeps {human_size(size_bytes, 3)} that a restore replaced a month "
-            "ago. List it with `swarmctl volume ls --kept`. If you no longer need it, run "
-            "`swarmctl volume rm --kept ID`."
-        )
-        yield _warning("kept", text)
     for condition in conditions_of(node):
         make = _problem if condition.effect == api.CONDITION_EFFECT_BLOCK else _warning
         kind = CONDITION_KIND.name_of(condition.kind)
@@ -271,8 +260,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem.episode = service.task_revision
         yield problem
     yield from _examine_runs(service)
-    yield from islice(_examine_disputes(view, service), 1)
-    yield from islice(_examine_backups(view, service, now_ns), 1)
+    yield from islice(_examine_backups(view, service), 1)
     if service.needs_more_replicas:
         yield _warning("autoscale", describe_autoscaling(service), SERVICE_ALERT_DELAY_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
@@ -298,33 +286,28 @@ def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
         yield problem
 
 
-def _examine_disputes(view: View, service: api.Service) -> Iterator[api.Problem]:
-    """Yield the disputed data that is in use. A task that waits for it is a problem already."""
-    for row in view.find(api.VolumeRecord, by_writing_service, service.name):
-        if marks.is_disputed(row) and records.users_of(view, row):
-            text = f"This service may run on old data. Its {marks.describe_dispute(view, row)}"
-            yield _problem("data", text)
-
-
-def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:
-    """Yield the worst reason why the service's data isn't backed up as planned."""
-    judged = judge_service_coverage(view, service, now_ns)
-    yield from _describe_worst(one for one in judged if one.service_name == service.name)
-    is_labelled = labelled_target(view.current_spec(service.id))
-    has_data = any(one.planned_target for one in judged)
-    if is_labelled and not has_data and view.running_tasks(service.id):
-        text = "Nothing is backed up, because this service writes to no volume on its node's disk"
+def _examine_backups(view: View, service: api.Service) -> Iterator[api.Problem]:
+    """Yield a problem if backups leave out a folder of the service, or have nothing to save."""
+    spec = view.current_spec(service.id)
+    stack, folders = stack_of(spec.annotations.labels), left_out_folders(spec)
+    if not (folders or labelled_target(spec)) or not view.running_tasks(service.id):
+        return
+    others = [view.current_spec(row.id) for row in view.services_of_stack(stack)]
+    # Only a node knows whether a path is a folder on its own disk.
+    tasks = filter(is_desired_running, view.tasks_of_service(service.id))
+    local = sorted({name for task in tasks for name in task.status.data if name in folders})
+    if local and policy_of(view, [spec, *others]):
+        text = (
+            f"This service writes to {join_names(local)}, which isn't backed up. To include it, "
+            f"add the label {BACKUP_FOLDERS.label}={local[0]}. If its files don't matter, add "
+            f"{SHARED_VOLUMES.label}={local[0]}."
+        )
         yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
-    labels = group_labels(view.current_spec(service.id))
-    for data in (one for one in judged if labels and one.planned_target):
-        lead = group_of(view, [data.name], data.node_id).lead
-        if lead is not None and (ignored := labels - group_labels(lead.spec)):
-            text = (
-                f"The label {min(ignored)[0]} has no effect, because {data.alias} is backed up "
-                f"with the labels of {lead.service.name}. Keep the backup labels on one of the two "
-                "services."
-            )
-            yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
+    elif labelled_target(spec) and not (
+        rows.of_service(view, service) or rows.of_owner(view, stack)
+    ):
+        text = "Nothing is backed up, because this service has no volume on its node's disk"
+        yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
 
 
 def _examine_state_backups(view: View, now_ns: int) -> Iterator[api.Problem]:
@@ -339,20 +322,27 @@ def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
         yield (_warning if worst.is_warning else _problem)("backup", worst.problem, delay_ns)
 
 
-def _examine_transfer(
-    transfer: api.Transfer, now_ns: int, *, is_planned: bool
-) -> api.Problem | None:
+def _examine_transfer(view: View, transfer: api.Transfer, now_ns: int) -> Iterator[api.Problem]:
     kind, what = kind_name(transfer), describe_transfer(transfer)
     if not has_ended(transfer):
         age_ns = now_ns - transfer.meta.created_at_ns
-        text = f"The {what} began {human_duration(age_ns).lower()} ago, and hasn't ended"
-        return _warning(f"slow-{kind}", text) if age_ns > _TRANSFER_ALERT_DELAY_NS else None
-    # Data with planned backups has its own problem, which lasts until a backup succeeds.
-    is_reported = is_planned and is_backup(transfer)
-    # A user waits for each copy, and a mistyped folder must not alarm anybody else.
-    if not transfer.error or transfer.cancelled or is_reported or is_copy(transfer):
-        return None
-    return _problem(kind, f"The {what} failed. {transfer.error}", 0, transfer.ended_at_ns)
+        if age_ns > _TRANSFER_ALERT_DELAY_NS:
+            text = f"The {what} began {human_duration(age_ns).lower()} ago, and hasn't ended"
+            yield _warning(f"slow-{kind}", text)
+    elif transfer.error and not transfer.cancelled and _is_news(view, transfer):
+        yield _problem(kind, f"The {what} failed. {transfer.error}", 0, transfer.ended_at_ns)
+
+
+def _is_news(view: View, failed: api.Transfer) -> bool:
+    """Return False if the failure has another problem, or no longer matters."""
+    if is_backup(failed):
+        dataset = view.get(api.Dataset, failed.dataset_id)
+        # Data with planned backups has its own problem, which lasts until a backup succeeds.
+        return policy_of(view, specs_of_owner(view, dataset) if dataset else ()) is None
+    if failed.by_drain:
+        return (view.node(failed.node_id) or api.Node()).spec.drain.move_volumes
+    # A user waits for each import, and a mistyped folder must not alarm anybody else.
+    return failed.kind != api.TRANSFER_KIND_IMPORT
 
 
 def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem | None:

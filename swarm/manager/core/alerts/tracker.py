@@ -6,19 +6,19 @@ from collections.abc import Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.alerts import problems
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.policy import is_reconfigured
 from swarm.manager.core.orchestrator.health_criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
-from swarm.manager.core.store.kinds import by_writing_service
-from swarm.manager.core.volumes.policy import is_reconfigured
-from swarm.manager.core.volumes.records import find_mounting
+from swarm.model.stacks.stacks import project_of
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 # Some problems begin or end only because time passes, so they are examined again this often.
 _RECHECK_NS = 5 * NS_PER_SECOND
 
-# Names a node, a service or the cluster by its table and id, or transfers by a volume's name.
+# Names a node, a service or the cluster by its table and id, or datasets by their owner's name.
 _Subject = tuple[api.Table.ValueType, str]
 _CLUSTER: _Subject = (api.TABLE_CLUSTER, "")
 _DRILL: _Subject = (api.TABLE_UNSPECIFIED, "")
@@ -43,15 +43,15 @@ class ProblemTracker:
         self._store_version = store.store_version
         if changes is None:
             self._mark_dirty((api.TABLE_NODE, node.id) for node in store.nodes())
-            self._mark_dirty((api.TABLE_SERVICE, service.id) for service in store.services())
+            self._mark_dirty([*_list_services(store), *_list_owners(store)])
         is_new_hour = now_ns // NS_PER_HOUR != self._rechecked_at_ns // NS_PER_HOUR
         if is_new_hour and store.rows(api.BackupTarget):
-            self._mark_dirty(_list_services(store))  # A backup becomes overdue without any change.
+            self._mark_dirty(_list_owners(store))  # A backup becomes overdue without any change.
         if changes is None or is_new_hour or not 0 <= now_ns - self._rechecked_at_ns < _RECHECK_NS:
             self._rechecked_at_ns = now_ns
             self._mark_dirty([_CLUSTER, *(s for s in self._problems_by_subject if s != _DRILL)])
-            rows = (row for row in store.rows(api.Transfer) if row.error or not has_ended(row))
-            self._mark_dirty((api.TABLE_TRANSFER, row.volumes[0]) for row in rows)
+            found = (row for row in store.rows(api.Transfer) if row.error or not has_ended(row))
+            self._mark_dirty((api.TABLE_DATASET, row.owner.name) for row in found)
         for change in changes or ():
             self._mark_dirty(_affected_by(change, store))
             yield
@@ -89,23 +89,22 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
                 yield api.TABLE_NODE, row.node_id
         case api.Service():
             yield api.TABLE_SERVICE, row.id
+            yield from ((api.TABLE_DATASET, one.owner.name) for one in rows.of_service(view, row))
+        case api.ServiceRevision() if rows.of_owner(view, project_of(row.spec)):
+            yield api.TABLE_DATASET, project_of(row.spec)
         case api.Node():
             yield from ((api.TABLE_NODE, row.id), _CLUSTER)
             if not isinstance(change.old, api.Node) or is_down(change.old) != is_down(row):
                 yield from ((api.TABLE_SERVICE, t.service_id) for t in view.tasks_of_node(row.id))
             if change.new is None and any(t.node_id == row.id for t in view.rows(api.BackupTarget)):
-                yield from _list_services(view)
-        case api.VolumeRecord():
-            services = filter(None, map(view.service_by_name, by_writing_service(row)))
-            yield from ((api.TABLE_SERVICE, service.id) for service in services)
-            yield from (
-                (api.TABLE_SERVICE, one.service_id) for one in find_mounting(view, row.name)
-            )
-        case api.Transfer():
-            yield api.TABLE_TRANSFER, row.volumes[0]
+                yield from _list_owners(view)
+        case api.Dataset() | api.Transfer():
+            yield api.TABLE_DATASET, row.owner.name
         case api.BackupTarget():
             yield _CLUSTER
-            yield from _list_services(view) if is_reconfigured(change) else ()
+            yield from (
+                (*_list_services(view), *_list_owners(view)) if is_reconfigured(change) else ()
+            )
         case api.Cluster() | api.Member():
             yield _CLUSTER
         case _:
@@ -114,6 +113,10 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
 
 def _list_services(view: View) -> Iterator[_Subject]:
     return ((api.TABLE_SERVICE, service.id) for service in view.services())
+
+
+def _list_owners(view: View) -> Iterator[_Subject]:
+    return ((api.TABLE_DATASET, row.owner.name) for row in view.rows(api.Dataset))
 
 
 def _examine(view: View, subject: _Subject, now_ns: int) -> list[api.Problem]:
@@ -125,8 +128,8 @@ def _examine(view: View, subject: _Subject, now_ns: int) -> list[api.Problem]:
         if table == api.TABLE_SERVICE:
             service = view.service(key)
             return problems.problems_of_service(view, service, now_ns) if service else []
-        if table == api.TABLE_TRANSFER:
-            return problems.problems_of_transfers(view, key, now_ns)
+        if table == api.TABLE_DATASET:
+            return problems.problems_of_data(view, key, now_ns)
         return problems.problems_of_cluster(view, now_ns)
     except Exception as error:
         # One bad object must not hide the problems of all others.

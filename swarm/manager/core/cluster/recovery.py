@@ -18,13 +18,10 @@ from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.store import Applied, Store, StoreChange, View
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.snapshot import StoreImage
-from swarm.manager.core.volumes import marks, records
 from swarm.model.cluster.ca import NewRoot
 from swarm.model.messages import copy_with
-from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
 from swarm.model.services.schedules import is_scheduled
-from swarm.model.services.tasks import is_desired_running
 from swarm.model.time.cron import format_time
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import NS_PER_SECOND, truncate_id
@@ -141,7 +138,7 @@ def new_cluster(
     transaction = api.Transaction(who=f"node {node.id}")
     restore = restore or Restore()
     cluster = copy_with(_next_incarnation(cluster, now_ns), restored_from=restore.backup_id)
-    changed_by_id = {row.id: row for row in _ask_for_marks(store)}
+    changed_by_id = {row.id: row for row in _ask_for_reports(store)}
     if restore.test_restore_root is not None:
         cluster = _with_own_root(cluster, restore.test_restore_root)
         nodes = (changed_by_id.get(row.id, row) for row in store.nodes())
@@ -155,7 +152,7 @@ def new_cluster(
         manager = changed_by_id[node.id] = copy_with(known)
         manager.role = manager.spec.role = api.NODE_ROLE_MANAGER
     targets = _relocate_target(store, restore.target, node) if restore.target else ()
-    changed = [cluster, *changed_by_id.values(), *_stop_unstarted(store), *targets]
+    changed = [cluster, *changed_by_id.values(), *targets]
     transaction.changes.extend(map(replacement_of, changed))
     # A transfer may have gone on after this state was saved. Its steps could now undo newer data.
     transaction.changes.extend(
@@ -186,30 +183,11 @@ def _relocate_target(
         yield target
 
 
-def _ask_for_marks(store: Store) -> Iterator[api.Node]:
-    """Yield the changed rows of the nodes, which may know better where the data is."""
-    for node in store.nodes() if store.rows(api.VolumeRecord) else ():
-        if not node.HasField("recovered_from"):
-            asked = copy_with(node)
-            asked.recovered_from.CopyFrom(marks.position_of(store))
-            yield asked
-
-
-def _stop_unstarted(store: Store) -> Iterator[api.Task]:
-    """Yield the changed rows of the tasks that would start on data before the marks are read.
-
-    A job or a container may have run since, and a replacement would run it twice.
-    """
-    for task in filter(is_desired_running, store.tasks()):
-        spec = store.current_spec(task.service_id)
-        if (
-            api.TASK_STATE_ASSIGNED <= task.status.state < api.TASK_STATE_STARTING
-            and spec.HasField("replicated")
-            and not is_container(spec)
-            and (task.volumes or records.records_written_by(store, task.service_name, task.slot))
-        ):
-            reason = "the cluster was recovered"
-            yield copy_with(task, desired_state=api.TASK_STATE_SHUTDOWN, evicted=reason)
+def _ask_for_reports(store: Store) -> Iterator[api.Node]:
+    """Yield the changed rows of the nodes that had yet to report. They may have got data since."""
+    for node in store.nodes():
+        if not node.HasField("reported_incarnation"):
+            yield copy_with(node, reported_incarnation=store.incarnation)
 
 
 def _next_incarnation(cluster: api.Cluster, now_ns: int) -> api.Cluster:

@@ -7,21 +7,18 @@ from collections.abc import Iterator, Mapping
 from swarm import api
 from swarm.manager.core.controlapi import objects, resolve
 from swarm.manager.core.controlapi.annotations import check_name
-from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.store import View
-from swarm.manager.core.store.objects import replacement_of
-from swarm.manager.core.volumes.policy import (
-    copied_folders,
+from swarm.manager.core.datasets.policy import (
     default_target,
     is_excluded,
     labelled_target,
-    target_name_of,
+    policy_of,
 )
-from swarm.manager.core.volumes.records import unique_name
+from swarm.manager.core.datasets.rows import unique_name, written_folders
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.store import View
+from swarm.manager.core.store.objects import replacement_of
 from swarm.model.limits import BACKUP_TARGETS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.services.autoscaling import most_replicas
-from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import (
     BACKUP,
     BACKUP_FOLDERS,
@@ -29,6 +26,7 @@ from swarm.model.services.settings import (
     BACKUP_SCHEDULE,
     NO_BACKUP,
 )
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.units import join_names
 
@@ -122,7 +120,7 @@ def warn_of_ended_backups(view: View, old: api.BackupTarget, *, is_removed: bool
     if old.is_default:
         warnings.append(
             "The cluster's state and the volumes without a label are no longer backed up. To go "
-            "on, run `swarmctl backup-target update --default TARGET`."
+            "on, run `swarmctl backup target update --default TARGET`."
         )
     specs = (view.current_spec(row.id) for row in (view.services() if is_removed else ()))
     if names := sorted(one.annotations.name for one in specs if labelled_target(one) == old.name):
@@ -140,18 +138,17 @@ def derive_key_seed(target: api.BackupTarget) -> bytes:
 
 def find_target(view: View, name: str) -> api.BackupTarget:
     """Return the target with this name, or else the cluster's default or only one."""
-    name = name or target_name_of(view, api.ServiceSpec())
+    name = name or (default_target(view) or api.BackupTarget()).name
     found = [row for row in view.rows(api.BackupTarget) if name in ("", row.name)]
     if len(found) > 1:
         names = ", ".join(sorted(row.name for row in found))
         raise InvalidRequest(
-            f"The cluster has no default target. Name one of {names}, with --to for a "
-            "backup or with --from for a restore."
+            f"The cluster has no default target. Name one of {names} with --target."
         )
     if not found:
         raise InvalidRequest(
             f"There is no backup target{f' {name}' if name else ''}. Add it with `swarmctl "
-            f"backup-target add {name or 'NAME'} LOCATION --password-file FILE`.",
+            f"backup target add {name or 'NAME'} LOCATION --password-file FILE`.",
             ErrorCode.NOT_FOUND,
         )
     return found[0]
@@ -159,22 +156,23 @@ def find_target(view: View, name: str) -> api.BackupTarget:
 
 def warn_of_idle_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     """Yield a warning for backup labels that have no effect."""
-    name, labels = target_name_of(view, spec), spec.annotations.labels
+    name, labels = labelled_target(spec), spec.annotations.labels
+    has_settings = any(f"{BACKUP.label}." in key for key in labels)
+    services = view.services_of_stack(stack_of(labels)) if has_settings else ()
+    others = [view.current_spec(row.id) for row in services]
     if name and view.get_by_name(api.BackupTarget, name) is None:
         yield (
-            f"Nothing is backed up until you add the target {name} with `swarmctl backup-target "
+            f"Nothing is backed up until you add the target {name} with `swarmctl backup target "
             "add`."
         )
-    elif not (name or is_excluded(spec)) and any(f"{BACKUP.label}." in key for key in labels):
+    elif has_settings and not (is_excluded(spec) or policy_of(view, [spec, *others])):
         yield "Nothing is backed up until the cluster has a default target."
     named = BACKUP_FOLDERS.value_in(spec) - {""}
-    if unknown := sorted(named - {*copied_folders(spec)}):
+    if unknown := sorted(named - {*written_folders(spec)}):
         yield (
             f"The label {BACKUP_FOLDERS.label} names {join_names(unknown)}, but the service has no "
             "writable bind mount with that source on its node's own disk."
         )
-    elif named and (is_per_node(spec) or most_replicas(spec) > 1):
-        yield "Folders are backed up only for a service with one replica. Use a volume instead."
 
 
 def _check_password(password: str) -> None:

@@ -10,7 +10,6 @@ from swarm.manager.core.controlapi.release_result import runs_alike, specs_of
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.objects import replacement_of
-from swarm.manager.core.volumes.single_writer import limit_rollback
 from swarm.model.services.updates import has_canary, without_canary
 
 
@@ -71,16 +70,12 @@ def _release_before(
     """Return the number of the good release that the canaries' release replaces, or 0.
 
     There is none if a canary or its old version came from `service update` or Docker's client.
-    Neither is there one if that release would give a volume several writers.
     """
     kept = view.releases_of(request.stack)
     good = releases.newest_succeeded(kept[:-1])
     if good is None:
         return 0
     old, new = specs_of(view, good), specs_of(view, kept[-1])
-    for row in filter(None, map(view.service_by_name, old)):
-        if limit_rollback(view, row.id, old[row.name]) != old[row.name]:
-            return 0
     pairs = [(old.get(row.name), view.spec(row.id, row.stable_revision)) for row in rows]
     pairs += [(new.get(row.name), view.spec(row.id, row.task_revision)) for row in rows]
     return good.number if all(a and b and runs_alike(a, b) for a, b in pairs) else 0

@@ -46,7 +46,8 @@ def _advise_on_placement(view: View, service: api.Service, spec: api.ServiceSpec
         service_id=service.id, service_name=service.name, revision=service.revision, slot=1
     )
     demand = managers.demand(view, service.id, service.revision)
-    affinity = affinity_of(view, managers, first) or VolumeAffinity()
+    affinity = affinity_of(view, managers, first)
+    assert affinity is not None, "a task with Docker's socket prefers a manager"
     reasons = [_why_unfit(view, info, demand, affinity) for info in managers]
     if all(reasons):
         return f"Manager {hostname_of(next(iter(managers)).node)} {reasons[0]}"
@@ -67,14 +68,14 @@ def _why_unfit(view: View, info: NodeInfo, demand: Demand, affinity: VolumeAffin
     node, remedy = info.node, "To see the whole cluster, the service must run on a manager."
     if reason := explain_rejection(info, "", demand):
         return f"{reason}. {remedy}"
-    for service_id, other in affinity.colocated.items():
+    colocated = affinity.groups[-1] if affinity.groups else {}
+    for service_id, other in colocated.items():
         if why_unfit(node, other) is not None:
             name = view.current_spec(service_id).annotations.name
             return f"can't run {name}, which needs the same volumes. {remedy}"
-    preferred = affinity.preferred_node_ids
-    if affinity.why_unfit_on(node.id) or (preferred and node.id not in preferred):
+    if affinity.why_unfit_on(node.id):
         move = f"swarmctl volume move --to {hostname_of(node)} VOLUME"
         return f"doesn't have the service's data. To see the whole cluster, run `{move}`."
-    if not has_room_for_group(info, demand, affinity.colocated):
+    if not has_room_for_group(info, [demand], colocated):
         return f"has no room for all services that need the same volumes. {remedy}"
     return ""

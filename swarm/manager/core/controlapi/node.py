@@ -1,27 +1,26 @@
 """Transactions that add, update and remove nodes."""
 
 from collections.abc import Collection, Container, Iterator
-from itertools import islice
 
 from swarm import api
 from swarm.manager.core import errors
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.cluster.ca_rotation import manager_ids
-from swarm.manager.core.controlapi import objects, volume_choices
+from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels
 from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
+from swarm.manager.core.datasets import generations, rows
+from swarm.manager.core.datasets.coverage import advise_on_loss, has_backup
 from swarm.manager.core.store import View, precondition
-from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
-from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.anonymous import alias_of, describe_data
-from swarm.manager.core.volumes.coverage import has_backup
-from swarm.manager.core.volumes.groups import warn_of_replicas
 from swarm.model.calls.rejections import NODE_TOO_OLD
 from swarm.model.cluster.features import is_too_old
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_terminal
-from swarm.model.volumes import is_folder
+from swarm.model.units import join_names
+from swarm.model.volumes import describe_volume, is_folder
+
+_DATASETS_SHOWN = 5
 
 
 def join(
@@ -102,13 +101,13 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
     stop = f" To stop the service until {name} is back, add --stop-stateful." if stays else ""
     warnings = {
         task.service_id: f"Service {task.service_name} can't move, because its "
-        f"{describe_data(view, record.name)} is on {name}. {outcome}"
-        + (" Bind mounts aren't copied." if is_folder(record.name) else remedy)
+        f"{describe_volume(volume.name)} is on {name}. {outcome}"
+        + (" Bind mounts aren't copied." if is_folder(volume.name) else remedy)
         + stop
         for task in view.tasks_of_node(node.id)
         if not is_terminal(task) and view.service(task.service_id) is not None
-        for record in records.records_of_task(view, task)
-        if is_folder(record.name) or not node.spec.drain.move_volumes
+        for volume in rows.list_ties(view, task)
+        if is_folder(volume.name) or not node.spec.drain.move_volumes
     }
     backups = (
         f"The backups in the target {target} stay on {name}. Add another target before you remove "
@@ -164,24 +163,24 @@ def remove(
             "leave` on it first, or use --force."
         )
     version = 0 if force else node.meta.version
-    if not abandon_volumes and (data := _find_data(view, node_id)):
+    if not abandon_volumes and (data := find_data(view, node_id)):
+        names = join_names([rows.list_volumes(row) for row in data], _DATASETS_SHOWN)
         advice = "If the machine will join again, remove the node afterwards."
         if saved := [row for row in data if has_backup(view, row)]:
-            restore = f"swarmctl volume restore {alias_of(view, saved[0].name)}"
-            advice = f"If the machine is lost, switch it off and run `{restore}` first."
-            advice += warn_of_replicas(view, saved[0])
+            _, command = advise_on_loss(view, saved[0])
+            advice = f"If the machine is lost, switch it off and first run {command}"
         if targets := find_targets(view, node_id):
             advice += f" It also stores the backups of the target {targets[0]}."
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "
-            f"{volume_choices.describe_all(view, data)}. {advice} To give up the data, switch "
+            f"{names}. {advice} To give up the data, switch "
             "the machine off and run "
-            f"`swarmctl node rm --abandon-volumes {records.unique_name(view, node)}`."
+            f"`swarmctl node rm --abandon-volumes {rows.unique_name(view, node)}`."
         )
     for target in () if abandon_volumes else find_targets(view, node_id):
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} stores the backups of the target {target}, and the volumes "
-            "would have none. Back them up to another target, and then run `swarmctl backup-target "
+            "would have none. Back them up to another target, and then run `swarmctl backup target "
             f"rm {target}`. To give up these backups, add --abandon-volumes."
         )
     changes = [*abandon_data(view, node_id), deletion_of(api.TABLE_NODE, node_id, version)]
@@ -190,7 +189,13 @@ def remove(
 
 def abandon_data(view: View, node_id: str) -> list[api.Change]:
     """Return the changes that let services start without the node's data."""
-    return [replacement_of(copy_with(row, abandoned=True)) for row in _find_data(view, node_id)]
+    changes: list[api.Change] = []
+    for row in rows.on_node(view, node_id):
+        key = generations.derive_id(view, f"abandoned {row.generation.id}")
+        empty = generations.without_data(view, row, key, 0)
+        gone = deletion_of(api.TABLE_DATASET, row.id, row.meta.version)
+        changes.append(replacement_of(empty) if empty.volumes else gone)
+    return changes
 
 
 def find_targets(view: View, node_id: str) -> list[str]:
@@ -198,18 +203,19 @@ def find_targets(view: View, node_id: str) -> list[str]:
     return sorted(row.name for row in view.rows(api.BackupTarget) if row.node_id == node_id)
 
 
-def _find_data(view: View, node_id: str) -> list[api.VolumeRecord]:
-    return [row for row in records.active_on_node(view, node_id) if _is_irreplaceable(view, row)]
+def find_data(view: View, node_id: str) -> list[api.Dataset]:
+    """Return the datasets that would be lost with the node."""
+    return [row for row in rows.on_node(view, node_id) if not _has_other_copy(view, row)]
 
 
-def _is_irreplaceable(view: View, record: api.VolumeRecord) -> bool:
-    """Return False if nobody wrote to the volume, or a global service has one on other nodes."""
-    siblings = view.find(api.VolumeRecord, by_owner, record.service_id)
-    rows = siblings or records.records_named(view, record.name)
-    written = (row for row in rows if row.writers and row.target == record.target)
-    # A record outlives its node, in case the machine joins again.
-    left = (row.id for row in written if view.node(row.node_id) and not row.abandoned)
-    return records.holds_data(record) or list(islice(left, 2)) == [record.id]
+def _has_other_copy(view: View, dataset: api.Dataset) -> bool:
+    """Return True if a global service has these volumes on another node, and only it uses them."""
+    others = (row for row in rows.of_owner(view, dataset.owner.name) if row.id != dataset.id)
+    return (
+        rows.is_per_node_dataset(dataset)
+        and not any(user.slot for volume in dataset.volumes for user in volume.users)
+        and any(row.owner == dataset.owner and view.node(row.node_id) for row in others)
+    )
 
 
 def _check_demotion(

@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 
 from swarm import api
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.bind_sources import list_paths
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.bind_sources import list_paths
 from swarm.model.images.reference import is_loopback
 from swarm.model.networks.networks import HOST_GATEWAY
 from swarm.model.services.autoscaling import most_replicas
@@ -60,9 +60,9 @@ def warn_of_empty_folders(view: View, specs: Sequence[api.ServiceSpec]) -> Itera
 
 def _is_tied_to(view: View, spec: api.ServiceSpec, path: str) -> bool:
     """Return True if the service's only replica stays on the only node with the folder's data."""
-    rows = [row for row in records.records_named(view, path) if not row.abandoned]
-    written = records.records_written_by(view, spec.annotations.name, 1)
-    return most_replicas(spec) == 1 and len(rows) == 1 and rows[0] in written
+    volumes = [rows.find_volume(row, path) for row in rows.with_volume(view, path)]
+    users = [user.service for volume in volumes if volume is not None for user in volume.users]
+    return most_replicas(spec) == 1 and len(volumes) == 1 and spec.annotations.name in users
 
 
 def _may_run_on_several_machines(view: View, spec: api.ServiceSpec) -> bool:

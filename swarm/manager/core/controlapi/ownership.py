@@ -9,6 +9,7 @@ from swarm.manager.core.store import StoreObject, View
 from swarm.manager.core.store.kinds import (
     KIND_BY_TABLE,
     by_granted_stack,
+    by_owner_name,
     by_volume_name,
 )
 from swarm.model.limits import NAME_LENGTH_MAX
@@ -53,18 +54,21 @@ def stack_of_service_name(view: View, name: str) -> str:
 
 
 def stack_of_volume(view: View, name: str) -> str:
-    """Return the stack in a volume's name, or that of an anonymous volume's service."""
+    """Return the stack in a volume's name, or that of a container's unnamed volume."""
     if is_anonymous_name(name):
-        records = view.find(api.VolumeRecord, by_volume_name, name)
-        return _common_stack(stack_of_owner(view, row) for row in records)
+        datasets = view.find(api.Dataset, by_volume_name, name)
+        return _common_stack(stack_of_owner(row.owner) for row in datasets)
     return stack_of_name(name) if VOLUME_NAME.fullmatch(name) else ""
 
 
-def stack_of_owner(view: View, record: api.VolumeRecord) -> str:
-    """Return the stack of an anonymous volume's service, which may be removed."""
-    if view.service(record.service_id) is not None:
-        return stack_of_service(view, record.service_id)
-    return record.stack or stack_of_service_name(view, record.service_name)
+def stack_of_owner(owner: api.DatasetOwner) -> str:
+    return owner.name if owner.is_stack else stack_of_name(owner.name)
+
+
+def stack_of_repository(view: View, name: str) -> str:
+    """Return the stack whose backups a repository has. A service may have a stack's name."""
+    owners = [row.owner for row in view.find(api.Dataset, by_owner_name, name)]
+    return _common_stack(map(stack_of_owner, owners)) if owners else stack_of_name(name) or name
 
 
 def stack_of_image_name(view: View, name: str) -> str:
@@ -94,10 +98,10 @@ def stack_of_row(view: View, row: StoreObject) -> str:
             return stack_of_service(view, row.service_id)
         case api.ServiceRevision() | api.Secret() | api.Config() | api.Network():
             return stack_of_annotations(row.spec.annotations)
-        case api.Volume() | api.VolumeRecord():
+        case api.Volume():
             return stack_of_volume(view, row.name)
-        case api.Transfer():
-            return row.stack or _common_stack(stack_of_volume(view, one) for one in row.volumes)
+        case api.Dataset() | api.Transfer():
+            return stack_of_owner(row.owner)
         case api.Image():
             return _common_stack(stack_of_image_name(view, name) for name in row.names)
         case api.Release():
@@ -118,8 +122,6 @@ def stacks_of_change(view: View, change: RowChange) -> Iterator[str]:
     for row in change:
         if isinstance(row, api.ServiceRevision) and row is change.new:
             yield stack_of_annotations(row.spec.annotations)
-        elif isinstance(row, api.Transfer):
-            yield from (stack_of_volume(view, name) for name in row.volumes)
         elif row is not None and not isinstance(row, api.Image):
             yield stack_of_row(view, row)
 

@@ -8,13 +8,12 @@ from collections.abc import Iterable, Sequence
 
 from swarm import api
 from swarm.manager.core.controlapi.visible_data import judge_rename
+from swarm.manager.core.controlapi.writers import SHARING_HINT, exclusive_mounts
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_writing_service
-from swarm.manager.core.volumes import anonymous
-from swarm.manager.core.volumes.single_writer import SHARING_HINT, exclusive_mounts
 from swarm.model.stacks.stacks import short_name, stack_of
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, has_scratch_volumes
 
 # A service may be split into a few. The limit keeps a large file from costing quadratic time.
 _SUCCESSORS_MAX = 5
@@ -23,19 +22,19 @@ _SUCCESSORS_MAX = 5
 def check_keeps_data(
     view: View, specs: Sequence[api.ServiceSpec], orphans: Sequence[api.Service]
 ) -> None:
-    """Raise InvalidRequest if a renamed service would start without its anonymous volumes."""
+    """Raise InvalidRequest if a renamed service would start without its unnamed volumes."""
     added_by_repository: dict[str, list[api.ServiceSpec]] = {}
-    for spec in filter(anonymous.can_inherit, specs if orphans else ()):
+    for spec in (one for one in specs if orphans and not has_scratch_volumes(one)):
         if (repository := _repository_of(spec)) and not view.service_by_name(spec.annotations.name):
             added_by_repository.setdefault(repository, []).append(spec)
     for old in orphans:
         before = view.current_spec(old.id)
         added = added_by_repository.get(_repository_of(before), [])[:_SUCCESSORS_MAX]
-        errors = [judge_rename(view, old, spec) for spec in added if anonymous.can_inherit(before)]
+        errors = [judge_rename(view, old, spec) for spec in added]
         if errors and all(errors):
             raise FailedPrecondition(
                 f"Service {old.name} seems to be renamed to {added[0].annotations.name}, and "
-                f"anonymous volumes don't follow a new name. {errors[0]}"
+                f"unnamed volumes don't follow a new name. {errors[0]}"
             )
 
 
@@ -49,7 +48,7 @@ def check_single_writer(
     orphan_by_role = {
         role: row
         for row in orphans
-        if view.find(api.VolumeRecord, by_writing_service, row.name)
+        if rows.of_service(view, row)
         for role in _roles_of(view, view.current_spec(row.id))
     }
     for spec in specs if orphan_by_role else ():

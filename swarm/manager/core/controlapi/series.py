@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_repository
@@ -10,15 +11,12 @@ from swarm.manager.core.transfers.preconditions import TEST_RESTORE
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict, has_ended
 
 
-def list_living_series(view: View, repository: str, found: Sequence[api.VolumeBackup]) -> set[str]:
-    """Return the series that have some data's latest backup, or a stack's latest whole one."""
-    rows = (row for row in view.rows(api.VolumeRecord) if not row.abandoned)
-    statuses = [row.backup for row in rows if row.backup.repository == repository]
+def list_living_series(view: View, repository: str) -> set[str]:
+    """Return the series that have the latest backup of a dataset, or of the cluster's state."""
+    statuses = [row.backup for row in rows.of_owner(view, repository)]
     if repository == STATE_REPOSITORY:
         statuses = [row.state_backup for row in view.rows(api.BackupTarget)]
-    whole_ids = {status.whole_set_id for status in statuses} - {""}
-    latest = (status.last for status in statuses if status.HasField("last"))
-    return {one.series for one in (*latest, *(b for b in found if b.part.set_id in whole_ids))}
+    return {status.last.series for status in statuses if status.HasField("last")}
 
 
 def choose_pruned(
@@ -35,16 +33,18 @@ def choose_pruned(
         if not has_ended(row):
             raise FailedPrecondition(describe_conflict(row))
     if not found:
-        hint = "Name a service that is or was backed up to this target."
-        raise InvalidRequest(f"{request.origin} has no backups. {hint}", ErrorCode.NOT_FOUND)
-    present, living = {one.series for one in found}, list_living_series(view, repository, found)
+        hint = "Name a stack that is or was backed up to this target."
+        raise InvalidRequest(
+            f"{target.name} has no backups of {repository}. {hint}", ErrorCode.NOT_FOUND
+        )
+    present, living = {one.series for one in found}, list_living_series(view, repository)
     chosen = set[str]() if request.series else present - living
     for prefix in request.series:
         fitting = {series for series in present if series.startswith(prefix)}
         if len(fitting) != 1:
             raise InvalidRequest(
-                f"{len(fitting)} series begin with {prefix}. See `swarmctl volume backups --from "
-                f"{request.origin}`.",
+                f"{len(fitting)} series begin with {prefix}. See `swarmctl backup ls "
+                f"{repository}`.",
                 ErrorCode.NOT_FOUND,
             )
         if fitting <= living:

@@ -20,6 +20,7 @@ from swarm.manager.core.controlapi import (
     secret_config_references,
     service_spec,
     volumes,
+    writers,
 )
 from swarm.manager.core.controlapi.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.controlapi.backup_targets import warn_of_idle_labels
@@ -37,7 +38,6 @@ from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.retention import prunable_revisions
-from swarm.manager.core.volumes import anonymous, single_writer
 from swarm.model.messages import copy_with
 from swarm.model.services import defaults
 from swarm.model.services.autoscaling import most_replicas, policy_of
@@ -99,7 +99,6 @@ def update(
     _check_unchangeable(old_spec, spec)
     if not is_rollback:
         _check_fits_canary(current, old_spec, spec)
-    single_writer.check_scaling(view, old_spec, spec, is_rollback=is_rollback)
     if spec.annotations.name != current.name:
         objects.check_name_free(view, api.Service, spec.annotations.name)
     if spec != old_spec or (is_job(spec) and not is_scheduled(current)):
@@ -137,9 +136,6 @@ def rollback(
     networks.check_exist(view, current, revision, earlier)
     images.check_exists(view, current, revision)
     is_abort = has_canary(current) and revision == current.previous_revision
-    if is_abort:
-        earlier = single_writer.limit_rollback(view, service_id, earlier)
-    single_writer.check_scaling(view, view.current_spec(service_id), earlier, is_rollback=True)
     service, row = next_revision(view, current, earlier, who, is_rollback=True)
     service.previous_revision = 0 if is_abort else current.revision
     # A rollback is an emergency exit, so it never begins a wait for dependencies.
@@ -216,7 +212,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
     return [
         *service_spec.warnings_about(spec),
         *node_support.warn_of_waiting(view, spec),
-        *single_writer.warn_of_writers(view, spec),
+        *writers.warn_of_twin(view, spec),
         *warn_of_idle_labels(view, spec),
         *one_machine.warn_of_host_gateway(view, spec),
         *warn_of_worker_socket(view, spec),
@@ -276,7 +272,6 @@ def _replace_service(
     changes = [replacement_of(service)]
     if row is not None:
         changes.append(api.Change(create=api.Object(service_revision=row)))
-        changes += map(replacement_of, anonymous.rename_owner(view, service.id, spec))
         # Delete old revisions as part of the update, which saves a separate Raft log entry.
         changes += [
             deletion_of(api.TABLE_SERVICE_REVISION, revision_id(service.id, number))

@@ -11,11 +11,11 @@ from swarm import api
 from swarm.manager.core.cluster import ca_rotation
 from swarm.manager.core.controlapi import ca, node, resolve
 from swarm.manager.core.controlapi.cluster import require_cluster
+from swarm.manager.core.datasets.coverage import has_backup, target_of_last
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import Row, by_node
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
-from swarm.manager.core.volumes.coverage import has_backup
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
 
@@ -114,11 +114,10 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
 
     services, secrets = old_rows(api.Service), old_rows(api.Secret)
     configs, targets = old_rows(api.Config), old_rows(api.BackupTarget)
-    data = view.find(api.VolumeRecord, by_node, stolen.id)
-    exposure = api.Exposure(
-        restorable_volumes=_sort_names(row.name for row in data if has_backup(view, row)),
-        volumes=_sort_names(row.name for row in data if not has_backup(view, row)),
-    )
+    data = view.find(api.Dataset, by_node, stolen.id)
+    saved = {name for row in data if has_backup(view, row) for name in row.backup.last.volumes}
+    names = {volume.name for row in data for volume in row.volumes}
+    exposure = api.Exposure(restorable_volumes=sorted(names & saved), volumes=sorted(names - saved))
     with_login: set[str] = set()
     if stolen.was_manager:
         with_login.update(name for row in old_rows(api.Release) for name in row.registry_auths)
@@ -136,10 +135,8 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
         configs = [row for row in configs if row.id in stolen.config_ids]
         # A worker gets keys for each backup and restore, and no row records a restore's target.
         targets = targets if data else []
-        backups = (row.backup for row in data if row.backup.repository)
-        exposure.repositories.extend(
-            _sort_names(f"{b.target_name}/{b.repository}" for b in backups)
-        )
+        places = ((target_of_last(view, row.backup), row.owner.name) for row in data)
+        exposure.repositories.extend(_sort_names(f"{to.name}/{name}" for to, name in places if to))
     with_variables = (row.name for row in services if view.current_spec(row.id).task.container.env)
     exposure.secrets.extend(_sort_names(row.spec.annotations.name for row in secrets))
     exposure.configs.extend(_sort_names(row.spec.annotations.name for row in configs))

@@ -1,33 +1,28 @@
-"""Define volumes, and check whether a volume is still used by a service or a task.
-
-Anonymous volumes aren't named in any spec, so each node reports which replica they belong to.
-"""
+"""Define and list volumes, and check whether a service or a task still uses one."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
-from functools import cache
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
 from swarm import api
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.coverage import judge_volumes
+from swarm.manager.core.datasets.generations import describe_doubt, transfers_of
+from swarm.manager.core.datasets.mounts import User, list_needs
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.store import Ids, View, is_down
+from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.claims import Resource
-from swarm.manager.core.store.objects import deletion_of, replacement_of
-from swarm.manager.core.volumes import anonymous, marks, records
-from swarm.manager.core.volumes.coverage import judge_coverage
-from swarm.manager.core.volumes.groups import has_data_to_copy
-from swarm.manager.core.volumes.locks import find_transfers
 from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.services.tasks import is_desired_running, is_terminal, slot_key_of
+from swarm.model.services.tasks import is_desired_running, is_terminal
+from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
 from swarm.model.transfers import describe_conflict, has_ended, kind_name
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import truncate_id
 from swarm.model.volume_names import VolumeNames
-from swarm.model.volumes import VOLUME_NAME, is_folder
+from swarm.model.volumes import VOLUME_NAME, is_anonymous_name, is_folder
 
 _LOCAL_DRIVER = "local"
 
@@ -95,95 +90,110 @@ def with_definitions(view: View, on_nodes: Iterable[api.Volume]) -> list[api.Vol
     return [*listed, *(row for name, row in definitions.items() if name not in placed)]
 
 
-def with_records(
+def with_datasets(
     view: View, listed: Mapping[str, Sequence[api.Volume]], now_ns: int
 ) -> Iterator[api.Volume]:
-    """Yield the volumes that nodes have listed, and those that only the managers' records show.
+    """Yield the volumes of the nodes' runtimes, and those of the datasets.
 
     `listed` maps the id of each node that has answered to its volumes.
     """
-    seen: set[str] = set()
-    for volume in chain(*listed.values()):
-        seen.add(records.record_id(volume.name, volume.node_id))
-        record = records.get_record(view, volume.name, volume.node_id)
-        yield _with_record(view, volume, record or api.VolumeRecord(), "", now_ns)
-    for record in view.rows(api.VolumeRecord):
-        if record.id in seen or is_folder(record.name) or not (record.writers or record.adopted):
-            continue
-        node = view.node(record.node_id)
-        if node is None:
-            status = "node was removed"
-        elif node.id not in listed:
-            status = "node is down" if is_down(node) else "node doesn't answer"
-        elif records.is_reported(node, record.name):
-            status = ""  # It is a Docker volume that this cluster didn't create.
-        elif record.created:
-            status = "missing"
-        else:
-            continue
-        volume = api.Volume(
-            name=record.name,
-            node_id=record.node_id,
-            hostname=record.hostname,
-            driver=_LOCAL_DRIVER,
-            in_use=True,  # Nothing can prune it.
-            node_removed=node is None,
-            is_lost=is_down(node) and records.holds_data(record) and has_data_to_copy(view, record),
-        )
-        yield _with_record(view, volume, record, status, now_ns)
+    found = {(one.node_id, one.generation_id, one.name): one for one in chain(*listed.values())}
+    for (node_id, generation_id, name), volume in found.items():
+        if not (generation_id or _find_device(view, name, node_id)):
+            yield _as_reported(volume)
+    for dataset in (row for row in view.rows(api.Dataset) if row.node_id):
+        node, coverage_by_name = view.node(dataset.node_id), judge_volumes(view, dataset, now_ns)
+        for volume in (one for one in dataset.volumes if not is_folder(one.name)):
+            place = (dataset.node_id, "" if volume.device else dataset.generation.id, volume.name)
+            seen = found.get(place) or api.Volume(in_use=dataset.node_id not in listed)
+            is_missing = volume.created and not (volume.device or seen.name)
+            shown = _as_reported(seen)
+            shown.name, shown.driver, shown.generation_id = (
+                volume.name,
+                _LOCAL_DRIVER,
+                dataset.generation.id,
+            )
+            shown.node_id, shown.hostname = dataset.node_id, dataset.hostname
+            shown.created_at_ns = shown.created_at_ns or dataset.meta.created_at_ns
+            shown.labels.update(volume.labels)
+            shown.dataset_id, shown.backup_error = dataset.id, dataset.backup.error
+            shown.owner.CopyFrom(dataset.owner)
+            shown.coverage.CopyFrom(coverage_by_name[volume.name])
+            shown.is_lost, shown.node_removed = is_down(node), node is None
+            shown.status = _describe_state(view, dataset, listed) or (
+                "missing" if is_missing else ""
+            )
+            if volume.is_unnamed and volume.users:
+                creator = rows.service_of(view, volume.users[0]) or api.Service()
+                shown.service_name = creator.name or volume.users[0].service
+                shown.labels[ANONYMOUS_LABEL], shown.labels[SERVICE_LABEL] = "", creator.id
+            yield shown
 
 
-def _with_record(
-    view: View, volume: api.Volume, record: api.VolumeRecord, status: str, now_ns: int
-) -> api.Volume:
-    transfers = find_transfers(view, [volume.name], volume.node_id)
-    remarks = ["abandoned" if record.abandoned else "", status, *map(_describe_state, transfers)]
-    remarks.append(_describe_expiry(record))
-    if marks.is_disputed(record):
-        remarks.append("may be outdated")
-    owner = anonymous.owner_of(view, record)
-    if owner and not record.adopted and anonymous.is_covered(record, view.current_spec(owner.id)):
-        remarks.append("replaced by another mount")
-    shown = copy_with(volume, status=", ".join(filter(None, remarks)))
-    shown.alias = anonymous.alias_of(view, record.name) if record.target else ""
-    shown.service_name = owner.name if owner else record.service_name
-    shown.stack = record.stack
-    shown.is_abandoned = record.abandoned
-    shown.ClearField("backup")
-    shown.ClearField("coverage")
-    if record.id:
-        shown.coverage.CopyFrom(judge_coverage(view, record, now_ns))
-    if shown.coverage.last_target or record.backup.error:
-        shown.backup.CopyFrom(record.backup)
-        if not shown.coverage.last_target:
-            shown.backup.ClearField("last")
-    return shown
+def _find_device(view: View, name: str, node_id: str) -> str:
+    """Return the device of a dataset's volume. The node's runtime has such a volume."""
+    volumes = (rows.find_volume(row, name) for row in rows.with_volume(view, name, node_id))
+    return next((volume.device for volume in volumes if volume is not None), "")
 
 
-def _describe_expiry(record: api.VolumeRecord) -> str:
-    if not record.expiry.at_ns:
-        return "service was removed" if record.HasField("expiry") else ""
-    until = datetime.fromtimestamp(record.expiry.at_ns // NS_PER_SECOND, UTC)
-    return f"kept until {until:%Y-%m-%d %H:%M} UTC"
+def _as_reported(volume: api.Volume) -> api.Volume:
+    """Return only the fields that a node may set."""
+    return api.Volume(
+        name=volume.name,
+        node_id=volume.node_id,
+        driver=volume.driver,
+        mountpoint=volume.mountpoint,
+        created_at_ns=volume.created_at_ns,
+        labels=volume.labels,
+        options=volume.options,
+        in_use=volume.in_use,
+        size_bytes=volume.size_bytes if volume.HasField("size_bytes") else None,
+    )
 
 
-def _describe_state(transfer: api.Transfer) -> str:
-    return "moved away" if has_ended(transfer) else f"{kind_name(transfer)} in progress"
+def _describe_state(view: View, dataset: api.Dataset, answered_ids: Container[str]) -> str:
+    node = view.node(dataset.node_id)
+    unended = (row for row in transfers_of(view, dataset.id) if not has_ended(row))
+    remarks = [f"{kind_name(row)} in progress" for row in unended]
+    if node is None:
+        remarks.insert(0, "node was removed")
+    elif node.id not in answered_ids:
+        remarks.insert(0, "node is down" if is_down(node) else "node doesn't answer")
+    if describe_doubt(view, dataset):
+        remarks.append("has forked" if dataset.forks else "may be outdated")
+    return ", ".join(remarks)
+
+
+def find_dataset(view: View, place: api.VolumePlace | api.VolumeRemoval) -> api.Dataset | None:
+    """Return the dataset whose current generation is at this place."""
+    found = rows.on_node(view, place.node_id) if place.generation_id else ()
+    return next((row for row in found if row.generation.id == place.generation_id), None)
 
 
 def forget(view: View, removed: Iterable[api.VolumeRemoval], who: str) -> api.Transaction:
-    """Build a transaction that deletes the records of removed volumes.
+    """Build a transaction that takes removed volumes and forks out of their datasets."""
+    draft = Draft(view)
+    with draft.group("removal"):
+        for place in removed:
+            if (dataset := find_dataset(draft, place)) is not None:
+                rows.write_dataset(draft, _without_volume(dataset, place.name))
+            fork = api.GenerationPlace(id=place.generation_id, node_id=place.node_id)
+            for dataset in () if place.name else draft.rows(api.Dataset):
+                if fork in dataset.forks:
+                    settled = copy_with(dataset)
+                    settled.forks.remove(fork)
+                    draft.replace(settled)
+    return next(iter(draft.transactions(who)), api.Transaction(who=who))
 
-    If a task was assigned to a volume meanwhile, the record stays, and the task may create it.
-    """
-    rows = (records.get_record(view, place.name, place.node_id) for place in removed)
-    changes = [
-        replacement_of(records.as_empty(row))
-        if records.users_of(view, row)
-        else deletion_of(api.TABLE_VOLUME_RECORD, row.id, row.meta.version)
-        for row in {row.id: row for row in filter(None, rows)}.values()
-    ]
-    return api.Transaction(who=who, changes=changes)
+
+def _without_volume(dataset: api.Dataset, name: str) -> api.Dataset:
+    changed = copy_with(dataset)
+    rows.drop_volumes(changed, [name])
+    changed.generation.takes.pop(name, None)
+    # A new, empty volume of that name must not expire the backups of this one.
+    if name in dataset.backup.last.volumes and not is_anonymous_name(name):
+        changed.backup.ClearField("series")
+    return changed
 
 
 def describe_definition(row: api.Volume) -> api.Volume:
@@ -214,68 +224,72 @@ class NeededVolumes:
     def __init__(self, view: View) -> None:
         self._view = view
         self._named = referenced_names(view)
-        self._find_anonymous = _anonymous_finder(view)
 
     def has(self, node_id: str, name: str) -> bool:
-        has_owner = anonymous.owner_of(self._view, self._find_anonymous(node_id, name)) is not None
-        return has_owner or name in self._named or bool(find_transfers(self._view, [name], node_id))
-
-
-def _anonymous_finder(view: View) -> Callable[[str, str], api.VolumeRecord]:
-    """Return a function that finds a node's volume with its owner, even before it is recorded."""
-
-    @cache
-    def reported_on(node_id: str) -> dict[str, api.NodeVolume]:
-        return {one.name: one for one in (view.node(node_id) or api.Node()).description.volumes}
-
-    def find(node_id: str, name: str) -> api.VolumeRecord:
-        record = records.get_record(view, name, node_id)
-        if record is not None and record.service_id:
-            return record
-        volume = reported_on(node_id).get(name, api.NodeVolume())
-        return api.VolumeRecord(name=name, service_id=volume.service_id, slot=volume.slot)
-
-    return find
+        view = self._view
+        return name in self._named or any(
+            any(_list_unnamed_users(view, dataset, name))
+            or not all(map(has_ended, transfers_of(view, dataset.id)))
+            for dataset in rows.with_volume(view, name, node_id)
+        )
 
 
 def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
-    """Raise InvalidRequest if any of the volumes is in use."""
+    """Raise InvalidRequest if any of the volumes or generations is in use."""
     nodes_by_name: defaultdict[str, dict[str, None]] = defaultdict(dict)
+    users_by_unnamed: defaultdict[str, list[str]] = defaultdict(list)
     for place in places:
+        dataset = find_dataset(view, place)
+        if not place.name:
+            _check_generation(view, place, is_current=dataset is not None)
+            continue
         nodes_by_name[place.name][place.node_id] = None
-        # A backup would store a half-deleted volume as the latest one.
-        for transfer in find_transfers(view, [place.name], place.node_id):
-            if not has_ended(transfer):
-                raise FailedPrecondition(describe_conflict(transfer))
+        if dataset is not None:
+            _check_no_transfer(view, dataset.id)  # A backup would store a half-deleted volume.
+            users_by_unnamed[place.name] += _list_unnamed_users(view, dataset, place.name)
+        elif place.generation_id:
+            raise FailedPrecondition(f"Volume {place.name} has moved. Run the command again.")
     all_node_ids = dict.fromkeys(chain(*nodes_by_name.values()))
     users_by_name = _users_by_name(view, nodes_by_name, all_node_ids)
-    find_anonymous = _anonymous_finder(view)
     for name, node_ids in nodes_by_name.items():
-        users = [*_users_on_nodes(users_by_name[name], node_ids)]
-        for node_id in node_ids:
-            users += _users_of_slot(view, find_anonymous(node_id, name), node_id)
-        if users:
-            alias = anonymous.alias_of(view, name)
-            raise FailedPrecondition(volume_in_use_message(alias, [*dict.fromkeys(users)]))
+        if users := [*_users_on_nodes(users_by_name[name], node_ids), *users_by_unnamed[name]]:
+            raise FailedPrecondition(volume_in_use_message(name, [*dict.fromkeys(users)]))
 
 
-def _users_of_slot(view: View, record: api.VolumeRecord, node_id: str) -> Iterator[str]:
-    """Yield the ids of the tasks that use an anonymous volume.
+def _check_generation(view: View, place: api.VolumePlace, *, is_current: bool) -> None:
+    short_id = truncate_id(place.generation_id)
+    if is_current:
+        raise FailedPrecondition(
+            f"Generation {short_id} has the present data. Delete its volumes with `swarmctl "
+            "volume rm`."
+        )
+    for row in view.rows(api.Transfer):
+        if place.generation_id in row.sources and not has_ended(row):
+            raise FailedPrecondition(describe_conflict(row))
 
-    If the volume's service has no active tasks, yield "service NAME" instead.
-    """
-    service = anonymous.owner_of(view, record)
-    service_id = service.id if service else record.service_id
-    # The creator's last task may still be stopping when another service has inherited the volume.
-    keys = (slot_key_of(one, record.slot, node_id) for one in (record.service_id, service_id))
-    for task in (task for key in keys for task in view.tasks_of_slot(*key)):
-        spec = view.spec(task.service_id, task.revision) or api.ServiceSpec()
-        is_here = _is_active(task) and task.node_id in ("", node_id)
-        if is_here and not anonymous.is_covered(record, spec):
-            yield task.id
-    is_covered = anonymous.is_covered(record, view.current_spec(service_id))
-    if service is not None and _is_stopped(view, service) and not is_covered:
-        yield f"service {service.name}"
+
+def _check_no_transfer(view: View, dataset_id: str) -> None:
+    for transfer in transfers_of(view, dataset_id):
+        if not has_ended(transfer):
+            raise FailedPrecondition(describe_conflict(transfer))
+
+
+def _list_unnamed_users(view: View, dataset: api.Dataset, name: str) -> Iterator[str]:
+    """Yield the ids of the tasks that use an unnamed volume, or "service NAME" if it is stopped."""
+    volume = rows.find_volume(dataset, name)
+    if volume is None or not volume.is_unnamed:
+        return
+    tasks = rows.find_tasks(view, dataset)
+    yield from (task.id for task in tasks if any(one.name == name for one in task.volumes))
+    for _, (service, _, slot) in rows.list_users(view, volume):
+        task = api.Task(service_id=service.id, service_name=service.name, slot=slot)
+        task.revision, task.node_id = service.revision, dataset.node_id
+        is_mounted = any(need.name == name for need in list_needs(view, User.of(view, task)))
+        own = filter(_is_active, view.tasks_of_slot(service.id, slot, dataset.node_id))
+        if is_mounted:
+            yield from (
+                [f"service {service.name}"] if _is_stopped(view, service) else (t.id for t in own)
+            )
 
 
 def _users_by_name(

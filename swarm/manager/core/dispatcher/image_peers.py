@@ -12,6 +12,7 @@ from itertools import chain, islice
 from typing import TypeVar
 
 from swarm import api
+from swarm.manager.core.datasets.rows import list_replicas
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import (
@@ -20,7 +21,6 @@ from swarm.manager.core.store.kinds import (
     by_involved_node,
     by_unreported_images,
 )
-from swarm.manager.core.volumes.groups import group_of
 from swarm.model.images.reference import image_key
 from swarm.model.services.tasks import is_terminal
 from swarm.model.transfers import is_running
@@ -81,7 +81,7 @@ def has_task_with(view: View, node_id: str, reference: str) -> bool:
     """
     for move in view.find(api.Transfer, by_involved_node, node_id):
         if move.kind == api.TRANSFER_KIND_MOVE and move.to_node_id == node_id and is_running(move):
-            replicas = group_of(view, move.volumes, move.node_id).replicas
+            replicas = list_replicas(view, view.get(api.Dataset, move.dataset_id) or api.Dataset())
             if any(
                 image_key(one.spec.task.container.image) == image_key(reference) for one in replicas
             ):

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.datasets import reports
 from swarm.manager.core.dispatcher.liveness import Transition
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
 from swarm.manager.core.store.kinds import by_wireguard_key
-from swarm.manager.core.volumes import marks
 from swarm.model.messages import copy_with
 
 # Thousands of nodes can go down or return together. This many keep a pass below 0.1 s.
@@ -22,7 +22,6 @@ class NodeRows:
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
         self._reported: dict[str, tuple[api.NodeDescription | None, str]] = {}
-        self._marks_by_node: dict[str, api.VolumeMarks] = {}
 
     def record_heartbeat(self, heartbeat: api.NodeHeartbeat) -> None:
         """Buffer the node description and address in a heartbeat."""
@@ -30,8 +29,6 @@ class NodeRows:
         old_description, old_address = self._reported.get(heartbeat.node_id, (None, ""))
         description = heartbeat.description if described else old_description
         self._reported[heartbeat.node_id] = (description, heartbeat.address or old_address)
-        if heartbeat.HasField("volume_marks"):
-            self._marks_by_node[heartbeat.node_id] = heartbeat.volume_marks
 
     @property
     def has_news(self) -> bool:
@@ -40,7 +37,6 @@ class NodeRows:
 
     def forget_node(self, node_id: str) -> None:
         self._reported.pop(node_id, None)
-        self._marks_by_node.pop(node_id, None)
 
     def write_rows(
         self, draft: Draft, transitions: Sequence[Transition], now_ns: int
@@ -75,10 +71,10 @@ class NodeRows:
         _drop_copied_key(draft, node, changed.description.data_path)
         if transition is not None:
             _set_state(changed, transition, now_ns)
-        if node.HasField("recovered_from") and node_id in self._marks_by_node:
-            changed.ClearField("recovered_from")
-            with draft.group(("marks", node_id)):
-                marks.record_disputes(draft, node, self._marks_by_node[node_id])
+        if reports.has_first_report(draft, changed):
+            changed.reported_incarnation = draft.incarnation
+            with draft.group(("report", node_id)):
+                reports.ingest_report(draft, changed)
                 draft.replace(changed)
             return True
         if changed == node:

@@ -21,9 +21,13 @@ from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, need
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View
-from swarm.manager.core.store.kinds import by_discarding_node, by_held_image, by_involved_node
-from swarm.manager.core.transfers.steps import steps_of_node
-from swarm.manager.core.volumes import marks
+from swarm.manager.core.store.kinds import (
+    by_dataset,
+    by_held_image,
+    by_involved_node,
+    by_reported_dataset,
+)
+from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.model.cluster.ca import trusted_root_ids, trusted_roots
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import TASKS_PER_NODE_MAX
@@ -71,8 +75,7 @@ class _Session:
     owes_info: bool = True
     owes_complete: bool = True
     owes_duties: bool = True
-    owes_steps: bool = False
-    owes_marks: bool = False
+    owes_data: bool = False
     duties: api.ImageDuties = field(default_factory=api.ImageDuties)
     # When to delete each image that is on the node but missing from the store, keyed by digest.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
@@ -163,9 +166,8 @@ class Sessions:
             self._node_changed(change.old, change.new, row.id, now)
         elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, view, now)
-        elif isinstance(row, api.Transfer | api.VolumeRecord):
-            self._resend_steps(change, now)
-            self._resend_marks(change, now)
+        elif isinstance(row, api.Transfer | api.Dataset):
+            self._resend_data(change, view, now)
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
@@ -321,8 +323,8 @@ class Sessions:
         if old.role != new.role or old.spec != new.spec or is_confirmed:
             session.owes_info = True
             self._schedule_flush(session, now)
-        if old.recovered_from != new.recovered_from:
-            session.owes_marks = True
+        if old.description.data != new.description.data:
+            session.owes_data = True
             self._schedule_flush(session, now)
         if old.description.images.digests != new.description.images.digests:
             session.owes_duties = True
@@ -342,23 +344,16 @@ class Sessions:
             session.owes_duties = True
             self._schedule_flush(session, now)
 
-    def _resend_steps(self, change: StoreChange, now: float) -> None:
-        node_ids = [*_nodes_with_steps(change.old), *_nodes_with_steps(change.new)]
+    def _resend_data(self, change: StoreChange, view: View, now: float) -> None:
+        node_ids = [*_nodes_concerned(change.old, view), *_nodes_concerned(change.new, view)]
         for session in filter(None, map(self._session_by_node.get, node_ids)):
-            session.owes_steps = True
+            session.owes_data = True
             self._schedule_flush(session, now)
 
     def _resend_info(self, now: float) -> None:
         for session in self._sessions.values():
             session.owes_info = True
             self._schedule_flush(session, now)
-
-    def _resend_marks(self, change: StoreChange, now: float) -> None:
-        before, after = marks.marks_by_node(change.old), marks.marks_by_node(change.new)
-        if before != after:
-            for session in filter(None, map(self._session_by_node.get, before | after)):
-                session.owes_marks = True
-                self._schedule_flush(session, now)
 
     def _schedule_flush(self, session: _Session, now: float) -> None:
         self._due.set_if_earlier(session.id, max(now, session.flushed_at + BATCH_S))
@@ -432,11 +427,10 @@ class Sessions:
         session.tasks.clear()
         session.owes_complete = False
         secrets, configs, logins = session.dependencies.withdraw_unused()
-        steps = steps_of_node(view, session.node_id) if complete or session.owes_steps else None
-        news = (tasks, removed, more, secrets, configs, logins, session.owes_steps)
-        session.owes_steps = False
-        owes_marks, session.owes_marks = complete or session.owes_marks, False
-        if not (complete or owes_marks or any(news)):
+        data = assignments_of_node(view, session.node_id) if complete or session.owes_data else None
+        news = (tasks, removed, more, secrets, configs, logins, session.owes_data)
+        session.owes_data = False
+        if not (complete or any(news)):
             return None
         return api.Assignments(
             incarnation=view.incarnation,
@@ -449,16 +443,19 @@ class Sessions:
             removed_config_ids=configs,
             removed_login_ids=logins,
             data_path_port=data_path_port(view) if complete else 0,
-            volume_steps=steps,
-            volume_marks=marks.marks_of_node(view, session.node_id) if owes_marks else None,
+            data=data,
             late_task_ids=[t.id for t in tasks if self._feeds.table.must_wait_for_peers(t)],
         )
 
 
-def _nodes_with_steps(row: object) -> list[str]:
-    if isinstance(row, api.Transfer):
-        return by_involved_node(row)
-    return by_discarding_node(row) if isinstance(row, api.VolumeRecord) else []
+def _nodes_concerned(row: object, view: View) -> list[str]:
+    """Return the nodes whose generations or steps depend on a dataset or a transfer."""
+    if not isinstance(row, api.Dataset | api.Transfer):
+        return []
+    key = row.id if isinstance(row, api.Dataset) else row.dataset_id
+    transfers = [row] if isinstance(row, api.Transfer) else view.find(api.Transfer, by_dataset, key)
+    holders = (node.id for node in view.find(api.Node, by_reported_dataset, key))
+    return [row.node_id, *holders, *(one for each in transfers for one in by_involved_node(each))]
 
 
 def _unsent_revisions(

@@ -8,9 +8,10 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.dispatcher.description_limit import DescriptionLimit
 from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.store import View
+from swarm.model.calls.rate_limit import RateLimit
+from swarm.model.limits import DESCRIPTIONS_PER_NODE
 
 # A status that hasn't reached the store is resent after this many seconds, because the message or
 # the leader's proposal may have been lost.
@@ -31,17 +32,12 @@ class _Description:
 
     description: api.NodeDescription
     address: str
-    # The marks of the agent's hello. They are dropped once the store shows that it needs none.
-    marks: api.VolumeMarks | None
     stored: bool = False
     sent_at: float = float("-inf")
 
     def compare_with(self, node: api.Node | None) -> None:
-        if node is not None and not node.HasField("recovered_from"):
-            self.marks = None
         self.stored = (
             node is not None
-            and self.marks is None
             and node.description == self.description
             and self.address in ("", node.status.address)
         )
@@ -55,7 +51,7 @@ class StatusForwarder:
         self._described: dict[str, _Description] = {}
         self._statuses: dict[str, api.TaskStatusUpdate] = {}
         self._sent: dict[str, tuple[api.TaskStatusUpdate, float]] = {}
-        self._descriptions = DescriptionLimit()
+        self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
 
     def add_heartbeat(
         self, node_id: str, session_id: str, message: api.AgentMessage, now: float
@@ -74,7 +70,6 @@ class StatusForwarder:
         description: api.NodeDescription,
         address: str,
         stored: api.Node | None,
-        marks: api.VolumeMarks | None = None,
     ) -> None:
         """Queue a node description for the leader unless it matches the `stored` node.
 
@@ -82,8 +77,7 @@ class StatusForwarder:
         """
         earlier = self._described.get(node_id)
         address = address or (earlier.address if earlier is not None else "")
-        marks = marks or (earlier.marks if earlier is not None else None)
-        described = self._described[node_id] = _Description(description, address, marks)
+        described = self._described[node_id] = _Description(description, address)
         described.compare_with(stored)
 
     def node_stored(self, node_id: str, node: api.Node | None) -> None:
@@ -160,13 +154,11 @@ class StatusForwarder:
             described is not None
             and not described.stored
             and now - described.sent_at >= REPEAT_S
-            and self._descriptions.allows(node_id, described.description, now)
+            and self._descriptions.allows(node_id, now)
         ):
             described.sent_at = now
             node.description.CopyFrom(described.description)
             node.address = described.address
-            if described.marks is not None:
-                node.volume_marks.CopyFrom(described.marks)
         return node
 
     def leader_changed(self) -> None:

@@ -127,10 +127,11 @@ class Leadership:
             return False
         node, new = self.consensus.store.node(heartbeat.node_id), heartbeat.description
         return node is not None and (
-            node.HasField("recovered_from")
+            node.description.data != new.data
+            or node.description.HasField("data") != new.HasField("data")
             or node.description.data_path != new.data_path
             or node.description.conditions != new.conditions
-            or node.description.volumes != new.volumes
+            or node.description.outside_volumes != new.outside_volumes
             or node.description.root_ids != new.root_ids
             or node.description.step_results != new.step_results
         )

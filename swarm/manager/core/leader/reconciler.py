@@ -16,7 +16,6 @@ from swarm.manager.core.cluster.ca_rotation import CaRotation
 from swarm.manager.core.cluster.feature_level import FeatureLevel
 from swarm.manager.core.cluster.roles import Membership, ProposeConfChange, TransferLeadership
 from swarm.manager.core.consensus.raft import Status
-from swarm.manager.core.dispatcher.description_limit import DescriptionLimit
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.leader.release_recorder import ReleaseRecorder
@@ -25,6 +24,7 @@ from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.autoscale import Autoscaler, TasksByService
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller, Stage
+from swarm.manager.core.orchestrator.dataset_recorder import Recorder
 from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.eviction import Eviction, find_reasons
 from swarm.manager.core.orchestrator.global_ import slot_on
@@ -40,7 +40,6 @@ from swarm.manager.core.orchestrator.services import (
 )
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.update_status import canary_changed, was_paused, was_resumed
-from swarm.manager.core.orchestrator.volume_recorder import Recorder
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.scheduler.scheduler import Scheduler
@@ -53,12 +52,12 @@ from swarm.manager.core.store.reverse_index import ReverseIndex
 from swarm.manager.core.transfers.work_queue import TransferQueue
 from swarm.model.calls.rate_limit import RateLimit
 from swarm.model.cluster.scale import Scale
-from swarm.model.limits import DEREGISTRATIONS_PER_NODE
+from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.services.updates import in_progress
 from swarm.model.time.timers import Wakeups
-from swarm.model.transfers import locked_node_ids
+from swarm.model.transfers import is_locking
 from swarm.model.units import NS_PER_SECOND
 
 # Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
@@ -155,7 +154,7 @@ class Reconciler:
         )
         self._membership = Membership(self._quarantine)
         self._node_rows = NodeRows(self._quarantine)
-        self._descriptions = DescriptionLimit()
+        self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
         self._deregistrations = RateLimit(DEREGISTRATIONS_PER_NODE)
         self._global_services: dict[str, None] = {}
         # Maps each service that is blocked by `depends_on` to the names of its dependencies.
@@ -248,9 +247,7 @@ class Reconciler:
         with self._quarantine.guard(api.TABLE_NODE, heartbeat.node_id):
             at = now - heartbeat.age_ns / 1e9
             describes = heartbeat.HasField("description") or heartbeat.address
-            if describes and self._descriptions.allows(
-                heartbeat.node_id, heartbeat.description, now
-            ):
+            if describes and self._descriptions.allows(heartbeat.node_id, now):
                 self._node_rows.record_heartbeat(heartbeat)
             if heartbeat.goodbye and self._deregistrations.allows(heartbeat.node_id, now):
                 self.liveness.deregister_node(heartbeat.node_id, at)
@@ -381,8 +378,8 @@ class Reconciler:
             self._service_changed(before, row, view)
         elif isinstance(row, api.Image):
             self._image_changed(change, view)
-        elif isinstance(row, api.VolumeRecord):
-            self._record_changed(row, view)
+        elif isinstance(row, api.Dataset):
+            self._dataset_changed(change, view)
         elif isinstance(row, api.Transfer) and isinstance(old, api.Transfer):
             self._transfer_changed(old, row, view)
         elif isinstance(row, api.ServiceRevision) and removed:
@@ -406,16 +403,28 @@ class Reconciler:
                 self._scheduler.image_changed(row.service_id, row.revision)
                 self._work_queue.add_service(row.service_id)
 
-    def _record_changed(self, record: api.VolumeRecord, view: View) -> None:
+    def _dataset_changed(self, change: StoreChange, view: View) -> None:
+        """Place the tasks that wait for data, and check those whose volumes may be outdated."""
         self._scheduler.retry_tasks_with_data()
-        if record.abandoned:
-            self._queue_node_slots(record.node_id, view)
+        old, new = (
+            one if isinstance(one, api.Dataset) else api.Dataset()
+            for one in (change.old, change.new)
+        )
+        before, after = (
+            (one.node_id, one.generation.id, bool(one.forks), [v.name for v in one.volumes])
+            for one in (old, new)
+        )
+        for node_id in sorted({old.node_id, new.node_id} - {""}) if before != after else ():
+            for task in view.tasks_of_node(node_id):
+                if task.volumes:
+                    self._work_queue.add_slot(slot_key(task))
 
     def _transfer_changed(self, old: api.Transfer, new: api.Transfer, view: View) -> None:
         """Evict tasks when a transfer begins to hold their volumes, and place them when it ends."""
-        for node_id in sorted({*locked_node_ids(old)} ^ {*locked_node_ids(new)}):
-            self._scheduler.node_changed(node_id, view)
-            self._queue_node_slots(node_id, view)
+        self._scheduler.retry_tasks_with_data()
+        if new.node_id and is_locking(old) != is_locking(new):
+            self._scheduler.node_changed(new.node_id, view)
+            self._queue_node_slots(new.node_id, view)
 
     def _task_removed(self, task: api.Task, view: View) -> None:
         self._scheduler.task_removed(task)
@@ -429,7 +438,8 @@ class Reconciler:
         if old is not None and old.revision != new.revision:
             self._mark_prunable(old, view)
             self._work_queue.add_slot(slot_key(new))  # The task may now be a running canary.
-        if (old is None or old.node_id != new.node_id) and not self._still_fits(new, view):
+        is_placed = old is None or (old.node_id, old.volumes) != (new.node_id, new.volumes)
+        if is_placed and not self._still_fits(new, view):
             self._work_queue.add_slot(slot_key(new))
         if old is None:
             return

@@ -7,21 +7,20 @@ from collections.abc import Container, Iterator
 from enum import Enum, auto
 
 from swarm import api
+from swarm.manager.core.datasets import generations, rows
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.volumes import locks, records
-from swarm.manager.core.volumes.anonymous import describe_data
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.nodes.conditions import SHUT_DOWN, conditions_of, is_blocked, is_shutting_down
 from swarm.model.services.containers import is_one_off
-from swarm.model.services.tasks import data_of, has_process, is_desired_running, is_terminal
+from swarm.model.services.tasks import has_process, is_desired_running, is_terminal
 from swarm.model.transfers import describe_transfer
 
 
 class Eviction(Enum):
-    VOLUME_ABANDONED = auto()
+    VOLUME_OUTDATED = auto()
     VOLUME_LOCKED = auto()
     NODE_DOWN = auto()
     NODE_DRAINED = auto()
@@ -36,10 +35,11 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
 
     Down and drained nodes need no sentence, because their status already shows it.
     """
-    if data_of(task):
-        if name := records.find_abandoned(view, task):
-            yield Eviction.VOLUME_ABANDONED, f"its {describe_data(view, name)} was abandoned"
-        if (transfer := locks.lock_on(view, task)) is not None:
+    if task.volumes:
+        if reason := generations.why_outdated(view, task):
+            yield Eviction.VOLUME_OUTDATED, reason
+        locks = (generations.find_lock(view, row) for row in rows.of_task(view, task))
+        if (transfer := next(filter(None, locks), None)) is not None:
             yield Eviction.VOLUME_LOCKED, f"stopped for the {describe_transfer(transfer)}"
     node, demand = view.node(task.node_id), nodes.demand(view, task.service_id, task.revision)
     if is_down(node):
@@ -106,11 +106,12 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
         and demand.allows_node(node)
         # A replacement can't start while this task holds the service's static IP address.
         and not fixed_addresses_of(demand.networks)
-        and not (node.spec.drain.stop_stateful and records.records_of_task(ctx.draft, task))
+        and not (node.spec.drain.stop_stateful and rows.list_ties(ctx.draft, task))
     )
 
 
 def stays_with_volumes(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task stays on its draining node for as long as its volumes do."""
     node = ctx.node_of(task)
-    return node is not None and locks.may_return(ctx.draft, data_of(task), node)
+    datasets = rows.of_task(ctx.draft, task)
+    return node is not None and generations.may_return(ctx.draft, datasets, node)

@@ -8,7 +8,6 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, precondition, revision_id
 from swarm.manager.core.store.retention import prunable_revisions
-from swarm.manager.core.volumes.records import find_abandoned
 from swarm.model.services.restart import first_failure
 from swarm.model.services.tasks import is_desired_running, is_terminal
 
@@ -31,9 +30,7 @@ def reap_slot(
     if surplus > 0 and limit > _TASKS_OF_LAST_RESTART:
         kept = [*kept, first_failure(tasks)]  # Its log often shows the cause.
     for task in tasks[:-1]:
-        # A stopped container would keep the user from removing its abandoned volume.
-        is_unwanted = surplus > 0 or find_abandoned(ctx.draft, task)
-        if is_unwanted and is_terminal(task) and not is_desired_running(task) and task not in kept:
+        if surplus > 0 and is_terminal(task) and not is_desired_running(task) and task not in kept:
             ctx.delete_task(task)
             surplus -= 1
 

@@ -7,6 +7,7 @@ from itertools import chain, count, filterfalse, islice
 from typing import NamedTuple
 
 from swarm import api
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.orchestrator import drain, node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import SLICE, PassContext, in_slices
@@ -18,7 +19,6 @@ from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
-from swarm.manager.core.volumes import records
 from swarm.model.services.containers import is_container, is_stopped
 from swarm.model.services.modes import replicas_of
 from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal
@@ -56,7 +56,7 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
     if surplus > 0:
         # Replicas with data leave in the reverse order of their arrival, as in a StatefulSet.
         # Otherwise scaling down and up again could exchange one replica's data for another's.
-        has_data = records.has_data(ctx.draft, service, spec)
+        has_data = rows.of_service(ctx.draft, service)
         order = sorted(occupants) if has_data else _canaries_first(service, _keep_order(occupants))
         going = order[-surplus:]
         for numbers in in_slices(going):

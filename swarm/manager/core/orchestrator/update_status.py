@@ -13,11 +13,10 @@ from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
 from swarm.manager.core.allocator.revision import next_revision
+from swarm.manager.core.datasets.departures import find_switched_path
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
-from swarm.manager.core.volumes.departures import find_switched_path
-from swarm.manager.core.volumes.single_writer import limit_rollback
 from swarm.model.messages import copy_with
 from swarm.model.services import defaults
 from swarm.model.services.tasks import (
@@ -39,7 +38,6 @@ from swarm.model.services.updates import (
 from swarm.model.units import NS_PER_SECOND
 
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
-_ONE_REPLICA_NOTE = ". The service keeps one replica, because two would write to the same data"
 
 
 def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
@@ -216,18 +214,14 @@ def _roll_back(
         return ". It can't be rolled back, because the service has no previous version"
     if path := find_switched_path(ctx.draft, service, previous):
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
-    limited = limit_rollback(ctx.draft, service.id, previous)
     try:
-        restored, row = next_revision(ctx.draft, service, limited, "reconciler", is_rollback=True)
+        restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
         ProxyRoutes(ctx.draft).admit_revision(row)
     except (PortUnavailable, AddressUnavailable, FailedPrecondition) as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED
     status.message = message
-    if limited != previous:
-        status.message += _ONE_REPLICA_NOTE
-        status.reason += _ONE_REPLICA_NOTE
     status.slots = status.failures = 0
     ctx.create_revision(row)
     _write_status(ctx, restored, status)

@@ -11,18 +11,18 @@ from difflib import get_close_matches
 
 from swarm import api
 from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.datasets.coverage import judge_volumes
+from swarm.manager.core.datasets.rows import unique_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.findings import Aftermath, running_tasks
 from swarm.manager.core.scheduler.constraint import label_key, value_of
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
-from swarm.manager.core.volumes.coverage import judge_coverage
-from swarm.manager.core.volumes.groups import can_back_up
-from swarm.manager.core.volumes.records import unique_name
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_backup
 from swarm.model.units import ellipsis, join_names
+from swarm.model.volumes import short_volume_name
 
 _VOLUMES_SHOWN_MAX = 100
 _SHOWN_LENGTH_MAX = 80
@@ -146,14 +146,11 @@ def _check_label(view: View, text: str) -> str:
 def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
     """Yield the age of each volume's backup, and the nodes whose loss would destroy backups."""
     names_by_age: dict[str, list[str]] = {}
-    rows = [row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted]
-    for row in sorted(rows, key=lambda row: (row.backup.last.taken_at_ns, row.id)):
-        if can_back_up(view, row):
-            coverage = judge_coverage(view, row, now_ns)
-            age = describe_backup(
-                row.backup if coverage.last_target else api.BackupStatus(), now_ns
-            )
-            names_by_age.setdefault(age, []).append(f"{coverage.alias} on {coverage.hostname}")
+    placed = (row for row in view.rows(api.Dataset) if row.node_id)
+    for dataset in sorted(placed, key=lambda row: (row.backup.last.taken_at_ns, row.id)):
+        for name, coverage in judge_volumes(view, dataset, now_ns).items():
+            place = f"{short_volume_name(name)} on {coverage.hostname}"
+            names_by_age.setdefault(describe_backup(coverage.last, now_ns), []).append(place)
     for age, names in names_by_age.items():
         yield f"Volumes with {age}: {join_names(names, _VOLUMES_SHOWN_MAX)}."
     targets = (target for target in view.rows(api.BackupTarget) if target.node_id)

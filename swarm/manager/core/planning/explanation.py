@@ -18,6 +18,9 @@ from swarm.manager.core.alerts.problems import (
 )
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
+from swarm.manager.core.controlapi.writers import warn_of_twin
+from swarm.manager.core.datasets.rows import describe_dataset
+from swarm.manager.core.datasets.writers import find_stopping_writer
 from swarm.manager.core.dispatcher.liveness import restart_grace_s
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator import rebalance
@@ -38,9 +41,6 @@ from swarm.manager.core.scheduler.scheduler import is_unneeded, needs_node, outg
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.manager.core.volumes.single_writer import warn_of_writers
-from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.nodes.conditions import conditions_of, describe_condition
 from swarm.model.services import restart
 from swarm.model.services.autoscaling import describe_autoscaling, policy_of
@@ -91,7 +91,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 describe_schedule_status(service),
                 _describe_scaling(service, spec or api.ServiceSpec()),
                 *_describe_conditions(view, spec, answer.waiting),
-                *warn_of_writers(view, spec or api.ServiceSpec()),
+                *warn_of_twin(view, spec or api.ServiceSpec()),
                 *warn_of_worker_socket(view, spec or api.ServiceSpec()),
             ]
             answer.note = "\n".join(filter(None, notes))
@@ -355,10 +355,10 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, 
     nodes.put_task(task, view)
     if refused is not None:
         return f"It would not start there today, because the node {refused}."
-    for name, node_ids in affinity.node_ids_by_volume.items() if affinity is not None else ():
-        if own.node.id in node_ids:
-            return f"Its {describe_data(view, name)} is there."
-    if affinity is not None and affinity.undecided:
+    for datasets in affinity.required if affinity is not None else ():
+        for dataset in (row for row in datasets if row.node_id == own.node.id):
+            return f"The {describe_dataset(dataset)} is there."
+    if affinity is not None and affinity.obstacle:
         return f"It would not start again today, because {advice_for(view, nodes, task, ())}"
     if demand.docker_socket and own.is_manager:
         return f"It mounts {demand.docker_socket}, which shows the whole cluster only on a manager."

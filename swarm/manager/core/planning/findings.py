@@ -8,19 +8,18 @@ from functools import cached_property
 
 from swarm import api
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.coverage import judge_volumes
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, count_nodes
 from swarm.manager.core.scheduler.scheduler import needs_node
-from swarm.manager.core.scheduler.volume_affinity import affinity_of
+from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinity_of
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.anonymous import describe_data
-from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.model.images.reference import display_image
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.services.containers import is_container
@@ -29,7 +28,7 @@ from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, DRILL, NO_BACK
 from swarm.model.services.tasks import data_of, is_desired_running
 from swarm.model.transfers import describe_backup
 from swarm.model.units import join_names
-from swarm.model.volumes import is_folder
+from swarm.model.volumes import describe_volume, is_folder
 
 # Every node has these paths, so a task that mounts one can start anywhere.
 _SYSTEM_PATHS = (
@@ -132,7 +131,7 @@ class Aftermath:
         allowed = set(affinity.select_nodes(nodes.walk(demand)))
         if holders := [info for info in candidates if info.node.id in allowed]:
             return _explain_placement(task, demand, holders)
-        finding = self._explain_data(task, affinity.node_ids_by_volume)
+        finding = self._explain_data(task, affinity)
         if finding.result == api.DRILL_RESULT_STAYS_DOWN:
             return finding
         # A backup helps only if another node can run the task.
@@ -141,38 +140,37 @@ class Aftermath:
         kept = [one for one in old if one.node_id not in self.lost_ids]
         return self._check_image(task, kept) or finding
 
-    def _explain_data(
-        self, task: api.Task, node_ids_by_volume: dict[str, list[str]]
-    ) -> api.DrillFinding:
+    def _explain_data(self, task: api.Task, affinity: VolumeAffinity) -> api.DrillFinding:
         findings = [
-            self._explain_lost_data(name, node_ids)
-            for name, node_ids in node_ids_by_volume.items()
-            if all(is_down(self.after.node(node_id)) for node_id in node_ids)
+            self._explain_lost_data(need.name, datasets[0])
+            for need, datasets in affinity.location.found
+            if all(row.node_id and is_down(self.after.node(row.node_id)) for row in datasets)
         ]
         if findings:
             return _worst(findings)
         advice = explain.advice_for(self.after, self._nodes, task, ())
         return _stays_down("its data ties it to the lost node.", advice)
 
-    def _explain_lost_data(self, name: str, node_ids: Sequence[str]) -> api.DrillFinding:
-        holders = join_names([self.after.node_name(node_id) for node_id in node_ids])
-        problem = f"its {describe_data(self.before, name)} is only on {holders}."
-        record = records.get_record(self.before, name, node_ids[0]) or api.VolumeRecord(name=name)
-        coverage = judge_coverage(self.before, record, self.now_ns)
+    def _explain_lost_data(self, name: str, dataset: api.Dataset) -> api.DrillFinding:
+        problem = f"its {describe_volume(name)} is only on {dataset.hostname}."
+        coverage = judge_volumes(self.before, dataset, self.now_ns)[name]
         if not coverage.last_target:
             return _stays_down(problem, _advise_on_backup(coverage))
         target = self.before.get_by_name(api.BackupTarget, coverage.last_target)
         if target is not None and target.node_id in self.lost_ids:
             remedy = f"Its backups in {target.name} are lost too. Use a target elsewhere."
             return _stays_down(problem, remedy)
-        backup = describe_backup(record.backup, self.now_ns)
+        backup = describe_backup(coverage.last, self.now_ns)
+        reference = rows.reference_to(self.before, dataset)
         if not coverage.is_recent:
             remedy = f"It has only {backup}, which is too old or can't be reached."
-            return _stays_down(problem, f"{remedy} Run `swarmctl volume backup {coverage.alias}`.")
+            return _stays_down(
+                problem, f"{remedy} Run `swarmctl backup create {coverage.owner.name}`."
+            )
         return api.DrillFinding(
             result=api.DRILL_RESULT_NEEDS_RESTORE,
             problem=f"{problem} It has {backup}.",
-            remedy=f"`swarmctl volume restore {coverage.alias}` would bring that back.",
+            remedy=f"`swarmctl backup restore {reference}` would bring that back.",
         )
 
     def _check_image(self, task: api.Task, kept: Collection[api.Task]) -> api.DrillFinding | None:
@@ -210,7 +208,7 @@ class Aftermath:
         """Return a finding if a task moves to a node that may lack a path that it mounts."""
         proven = {task.node_id for task in old}
         for task in (task for task in moved if task.node_id not in proven):
-            shared = records.shared_sources(self.before, task.service_id)
+            shared = SHARED_VOLUMES.value_in(self.before.current_spec(task.service_id))
             for mount in self._container_of(task).mounts:
                 path = mount.source.rstrip("/")
                 is_known = path in ("", *shared, *data_of(task)) or f"{path}/".startswith(
@@ -245,7 +243,7 @@ def _worst(findings: Iterable[api.DrillFinding]) -> api.DrillFinding:
 def _advise_on_backup(coverage: api.Coverage) -> str:
     """Say how data that has no backup gets one."""
     if coverage.planned_target:
-        return f"It has no backup yet. Run `swarmctl volume backup {coverage.alias}`."
+        return f"It has no backup yet. Run `swarmctl backup create {coverage.owner.name}`."
     if coverage.is_excluded:
         return f"It has no backup. Remove the label {BACKUP.label}={NO_BACKUP}, or {_ACCEPT}."
     if is_folder(coverage.name):
@@ -253,7 +251,7 @@ def _advise_on_backup(coverage: api.Coverage) -> str:
             f"Back it up with the label {BACKUP_FOLDERS.label}={coverage.name} and a backup "
             f"target, keep it on a file server, or {_ACCEPT}."
         )
-    return "It has no backup. Add a default target with `swarmctl backup-target add`."
+    return "It has no backup. Add a default target with `swarmctl backup target add`."
 
 
 def _explain_placement(

@@ -16,11 +16,11 @@ from swarm.manager.core.controlapi import (
     service,
     stack,
     stack_rollback,
-    volume_choices,
 )
 from swarm.manager.core.controlapi.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.objects import remove
 from swarm.manager.core.controlapi.release_result import result_of
+from swarm.manager.core.datasets.rows import describe_dataset
 from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
@@ -29,7 +29,6 @@ from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View
 from swarm.manager.core.store.capacity import check_capacity
-from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_of
 from swarm.model.services.updates import has_canary
 
@@ -51,7 +50,6 @@ class _Objects:
     stack_changes: list[api.StackChange] = field(default_factory=list[api.StackChange])
     notes: list[str] = field(default_factory=list[str])
     warnings: list[str] = field(default_factory=list[str])
-    volumes: list[api.VolumeChoice] = field(default_factory=list[api.VolumeChoice])
 
 
 def plan(
@@ -92,7 +90,6 @@ def plan(
         stack_changes=objects.stack_changes,
         notes=[*objects.notes, *_describe_canaries(store, objects)],
         warnings=[*objects.warnings, *_service_warnings(store, objects)],
-        volumes=objects.volumes,
     )
     answer.started.extend(_planned_tasks(store, started))
     answer.stopped.extend(_planned_tasks(store, stopped))
@@ -161,12 +158,13 @@ def _apply_change(
             force = change.remove_node.force
             transaction = node.remove(store, node_id, force, _WHO, abandon_volumes=True)
             objects.warnings += [
+                f"Services start without the {describe_dataset(row)}."
+                for row in node.find_data(store, node_id)
+            ]
+            objects.warnings += [
                 f"The backups in the target {name} are lost with the node."
                 for name in node.find_targets(store, node_id)
             ]
-        case "choose_volumes":
-            asked = copy_with(change.choose_volumes, force=True)
-            transaction = volume_choices.choose(store, asked, _WHO)
         case "deploy_stack":
             transaction, parts = stack.deploy(store, change.deploy_stack, ids, now_ns, _WHO)
             _record_stack_changes(store, objects, parts)
@@ -183,7 +181,6 @@ def _apply_change(
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
-    objects.volumes += volume_choices.describe_choices(store, transaction)
     objects.warnings += warn_of_data(store, transaction)
     _commit_or_raise(dry_run, user, transaction)
     found = store.service(service_id)

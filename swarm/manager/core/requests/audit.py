@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 from swarm import api
 from swarm.manager.core.controlapi import containers, resolve
 from swarm.manager.core.controlapi.ownership import RowChange, row_changes, stacks_of_change
+from swarm.manager.core.datasets.rows import describe_dataset
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests.rights import is_admin, stacks_named_by
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
@@ -22,7 +23,7 @@ from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_L
 from swarm.model.services.modes import replicas_in
 from swarm.model.services.tasks import task_name
 from swarm.model.stacks.stacks import owns_stack
-from swarm.model.transfers import kind_name
+from swarm.model.transfers import describe_transfer
 from swarm.model.units import blank_unprintable
 from swarm.security.redaction import redact_tokens
 
@@ -66,9 +67,11 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
         case api.BuildImageRequest() if request.HasField("settings"):
             details = f"started: {', '.join(request.settings.names) or 'an image without a name'}"
         case api.RemoveVolumesRequest(dry_run=False):
-            details = ", ".join(place.name for place in (*request.volumes, *request.kept))
+            details = ", ".join(
+                one.name or f"generation {one.generation_id}" for one in request.volumes
+            )
         case api.PruneBackupsRequest(dry_run=False):
-            details = f"{request.origin}: {', '.join(request.series) or 'all ended series'}"
+            details = f"{request.name}: {', '.join(request.series) or 'all ended series'}"
         case api.BackupRequest():
             details = "the cluster's state and keys"
         case api.JoinTokensRequest(rotate_worker=False, rotate_manager=False):
@@ -181,7 +184,7 @@ def _describe_row(
             yield f"{keys.replace('_pem', '').replace('_', ' ')} replaced"
         case api.Node(), api.Node() if old.spec.role != new.spec.role:
             yield f"becomes a {NODE_ROLE.name_of(new.spec.role)}"
-        case api.VolumeRecord(abandoned=False), api.VolumeRecord(abandoned=True):
+        case api.Dataset(), api.Dataset(node_id=""):
             yield "abandoned"
         case _:
             yield from _as_changed(_changed_fields(old, new))
@@ -238,9 +241,9 @@ def _name_of(row: StoreObject) -> str:
         case api.Node():
             names = [row.description.hostname]
         case api.Transfer():
-            return f"{kind_name(row)} of {', '.join(row.volumes)}"
-        case api.VolumeRecord():
-            return f"volume {row.name} on {row.hostname}"
+            return describe_transfer(row)
+        case api.Dataset():
+            return f"{describe_dataset(row)} on {row.hostname}"
         case _:
             read_names = KIND_BY_TYPE[type(row)].names
             names = read_names(row) if read_names else ()

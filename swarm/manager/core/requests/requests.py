@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
-from swarm.manager.core.controlapi import visible_data
+from swarm.manager.core.controlapi import visible_data, writers
 from swarm.manager.core.controlapi.releases import preserve_results
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error, result_of
 from swarm.manager.core.requests import audit, rights
@@ -77,6 +77,7 @@ def check_transaction(store: Store, user: api.User, transaction: api.Transaction
     """Raise InvalidRequest if the user may not make these changes, or they harm data or routes."""
     rights.check_transaction(store, user, transaction)
     rights.check_shares(store, user, transaction)
+    writers.check_transaction(store, transaction)
     visible_data.check_transaction(store, transaction)
     routes = ProxyRoutes(store)
     for row in visible_data.new_revisions(transaction):

@@ -12,21 +12,18 @@ from itertools import islice
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.coverage import advise_on_loss
 from swarm.manager.core.scheduler import volume_affinity
-from swarm.manager.core.scheduler.colocation import find_colocated, suits_all
+from swarm.manager.core.scheduler.colocation import find_sharing, suits_all
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.anonymous import alias_of, describe_data
-from swarm.manager.core.volumes.coverage import has_backup
-from swarm.manager.core.volumes.groups import find_lead_writer, groups_of_stack, warn_of_replicas
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.services.tasks import is_desired_running, slot_key
-from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import bytes_size, format_cpus, join_names
 
 _SUMMARIES = {
@@ -42,6 +39,7 @@ _SUMMARIES = {
     Reason.STILL_STOPPING: "the previous task is still stopping on {}",
     Reason.UNHEALTHY: "{} unhealthy",
     Reason.TRANSFER: "a volume is being moved, copied or restored on {}",
+    Reason.DATA_IN_DOUBT: "the data may not be the right one on {}",
 }
 _STOP_FIRST = (
     "The running task needs its place until the new one runs. Update with --update-order "
@@ -92,11 +90,13 @@ def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[R
     if Reason.UNHEALTHY in reasons and (advice := _condition_advice(view, nodes, task)):
         return advice
     affinity = volume_affinity.affinity_of(view, nodes, task)
+    if affinity is not None and affinity.obstacle:
+        return affinity.obstacle
     if affinity is not None and (advice := _sharing_advice(view, nodes, task, affinity)):
         return advice
     if Reason.HOST_ACCESS in reasons:
         return _access_advice(nodes.demand(view, task.service_id, task.revision))
-    if affinity is not None and affinity.restricts:
+    if affinity is not None and affinity.restricts and task.slot:
         return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task) or _name_lack(view, nodes, task, reasons)
 
@@ -148,70 +148,46 @@ def _sharing_advice(
     holders = [info for info in map(nodes.get, affinity.select_nodes()) if info and info.available]
     if not holders or any(why_unfit(one.node, demand) in _MAY_PASS for one in holders):
         return ""
-    name = next(iter(affinity.node_ids_by_volume))
-    colocated = find_colocated(view, nodes, task, records.find_group(view, name))
+    dataset = affinity.required[0][0]
+    colocated = find_sharing(view, nodes, task, (volume.name for volume in dataset.volumes))
     fitting = [one.node for one in nodes.walk(demand) if why_unfit(one.node, demand) is None]
-    if not colocated or not fitting:
+    if not fitting:
         return ""
-    place = f"{describe_data(view, name)} is on {holders[0].node.description.hostname}"
+    place = f"the {rows.describe_dataset(dataset)} is on {holders[0].node.description.hostname}"
     if node := next((one for one in fitting if suits_all(one, colocated.values())), None):
-        move = f"swarmctl volume move --to {records.unique_name(view, node)} {alias_of(view, name)}"
-        return f"{place}. Move it to a node that can run all its services with `{move}`."
+        move = f"volume move --to {rows.unique_name(view, node)} {rows.reference_to(view, dataset)}"
+        return f"{place}. Move it to a node that can run all its services with `swarmctl {move}`."
     others = (row.name for row in map(view.service, colocated) if row is not None)
     return (
-        f"{place}. Services {join_names(sorted([task.service_name, *others]))} share volumes, but "
-        "no node can run them all. Change what they require, or keep the files on a file server."
+        f"{place}. Services {join_names(sorted([task.service_name, *others]))} share it, but no "
+        "node can run them all. Change what they require, or keep the files on a file server."
     )
 
 
 def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
-    """Say where a pending task's volumes are, and what the user can do about it."""
-    if affinity.doubt:
-        return affinity.doubt
-    for name, node_ids in affinity.undecided.items():
-        return _volume_question(view, name, node_ids)
-    if not affinity.node_ids_by_volume:
-        node_id, name = next(iter(affinity.abandoned_by_node.items()))
-        return (
-            f"{describe_data(view, name)} on {records.node_name(view, name, node_id)} is "
-            "abandoned. To use it again, run `swarmctl volume abandon --undo "
-            f"{alias_of(view, name)}`."
-        )
+    """Say where a pending task's data is, and what the user can do about it."""
     where = ", and ".join(
-        f"{describe_data(view, name)} is on "
-        f"{' or '.join(_describe_node(view, name, i) for i in ids)}"
-        for name, ids in affinity.node_ids_by_volume.items()
+        f"the {rows.describe_dataset(datasets[0])} is on "
+        f"{' or '.join(_describe_node(view, row) for row in datasets[:_NODES_SHOWN])}"
+        for datasets in affinity.required
     )
     if any(map(_takes_tasks, map(view.node, affinity.select_nodes()))):
-        # The volume's node is busy rather than down, so don't suggest abandoning the volume.
-        return where
-    names = " ".join(alias_of(view, name) for name in affinity.node_ids_by_volume)
-    holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
-    if all(map(_takes_tasks, holders)):
+        return where  # The node is busy rather than down, so don't suggest giving up the data.
+    datasets = (row for datasets in affinity.required for row in datasets)
+    stuck = next((row for row in datasets if not _takes_tasks(view.node(row.node_id))), None)
+    if stuck is None:
         return f"{where}. One node must have them all, so move a volume or split the service."
-    if any(node is not None and node.status.state == api.NODE_STATE_RESTARTING for node in holders):
+    node = view.node(stuck.node_id)
+    if node is not None and node.status.state == api.NODE_STATE_RESTARTING:
         return where
-    if successor := _find_successor(view, holders, next(iter(affinity.node_ids_by_volume))):
-        return (
-            f"{where}. If node {successor} is the same machine and has the same data, run "
-            f"`swarmctl volume choose --node {successor} {names}`."
-        )
-    # The user must neither replace nor abandon a volume that is within reach.
-    stuck = [
-        name
-        for name, node_ids in affinity.node_ids_by_volume.items()
-        if not all(_takes_tasks(view.node(node_id)) for node_id in node_ids)
-    ]
-    first = alias_of(view, stuck[0])
-    if all(node is not None and _is_closed(node) for node in holders):
-        move = f", or elsewhere after `swarmctl volume move {first}`"
-        move = "" if any(map(is_down, holders)) else move
+    if node is not None and _is_closed(node):
+        move = f", or elsewhere after `swarmctl volume move {rows.reference_to(view, stuck)}`"
+        move = "" if is_down(node) else move
         return f"{where}. It can run there when the node is active again{move}."
     # A node that was removed can't come back, and may have been stolen.
-    absent = [view.node(i) for name in stuck for i in affinity.node_ids_by_volume[name]]
-    if not any(absent):
+    if node is None:
         advice = "To start elsewhere {}, run"
-    elif all(map(was_shut_down, absent)):
+    elif was_shut_down(node):
         advice = (
             "The task starts when the machine is back. If it will never return, you can start "
             "elsewhere {} by running"
@@ -220,30 +196,8 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         advice = (
             "Bring the node back. To start elsewhere {} instead, switch the machine off and run"
         )
-    rows = (records.get_record(view, stuck[0], i) for i in affinity.node_ids_by_volume[stuck[0]])
-    if saved := next((row for row in rows if row and has_backup(view, row)), None):
-        return (
-            f"{where}. {advice.format('from the last backup')} "
-            f"`swarmctl volume restore {first}`.{_offer_stack_restore(view, saved)}"
-            f"{warn_of_replicas(view, saved)}"
-        )
-    return (
-        f"{where}. {advice.format('without this data')} "
-        f"`swarmctl volume abandon {' '.join(alias_of(view, name) for name in stuck)}`."
-    )
-
-
-def _offer_stack_restore(view: View, lost: api.VolumeRecord) -> str:
-    """Say what each kind of restore loses, if the volume's stack has data elsewhere."""
-    lead = find_lead_writer(view, lost)
-    stack = stack_of(lead.annotations.labels) if lead and lost.backup.whole_set_id else ""
-    if all(group.node.id == lost.node_id for group in groups_of_stack(view, stack)):
-        return ""
-    return (
-        " That loses only this volume's later writes, so it may not fit the stack's other data. "
-        f"`swarmctl stack restore {stack}` returns all volumes to one instant, and loses the later "
-        "writes of all."
-    )
+    source, command = advise_on_loss(view, stuck)
+    return f"{where}. {advice.format(source)} {command}"
 
 
 def _is_closed(node: api.Node) -> bool:
@@ -256,31 +210,8 @@ def _is_drained(node: api.Node) -> bool:
     return node.spec.availability == api.NODE_AVAILABILITY_DRAIN
 
 
-def _find_successor(view: View, holders: Iterable[api.Node | None], name: str) -> str:
-    """Return the id of a node that has a down holder's hostname, and reports the volume too."""
-    hostnames = {node.description.hostname for node in holders if node and is_down(node)}
-    reporters = records.find_unrecorded(view, name)
-    return next((node.id for node in reporters if node.description.hostname in hostnames), "")
-
-
-def _volume_question(view: View, name: str, node_ids: Sequence[str]) -> str:
-    hostnames = [records.node_name(view, name, node_id) for node_id in node_ids[:_NODES_SHOWN]]
-    short = alias_of(view, name)
-    if len(node_ids) > 1:
-        return (
-            f"{describe_data(view, name)} exists on {', '.join(hostnames)}. Say which one to use "
-            f"with `swarmctl volume choose --node NODE {short}`. For several replicas, repeat "
-            "--node."
-        )
-    return (
-        f"{describe_data(view, name)} exists on {hostnames[0]}, but this cluster didn't put it "
-        f"there. Use it with `swarmctl volume choose --node {hostnames[0]} {short}`, or start with "
-        f"an empty one elsewhere with `swarmctl volume abandon {short}`."
-    )
-
-
-def _describe_node(view: View, name: str, node_id: str) -> str:
-    node, hostname = view.node(node_id), records.node_name(view, name, node_id)
+def _describe_node(view: View, dataset: api.Dataset) -> str:
+    node, hostname = view.node(dataset.node_id), rows.node_name(view, dataset)
     if node is None:
         return f"{hostname}, which was removed"
     if _takes_tasks(node):
@@ -316,7 +247,7 @@ def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo)
     affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and (reason := affinity.why_unfit_on(info.node.id)):
         return reason
-    reason = volume_affinity.rejection_on(view, nodes, task, info.node.id)
+    reason = volume_affinity.rejection_on(view, nodes, task, affinity, info.node.id)
     demand = nodes.demand(view, task.service_id, task.revision)
     return _explain_reason(reason, info, task.service_id, demand)
 
@@ -361,6 +292,8 @@ def _explain_reason(
             return conditions_of(info.node)[0].message
         case Reason.TRANSFER:
             return _TRANSFER
+        case Reason.DATA_IN_DOUBT:
+            return "may not have the right data"
 
 
 def format_reservations(demand: Demand) -> str:

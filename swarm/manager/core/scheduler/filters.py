@@ -29,8 +29,9 @@ class Reason(IntEnum):
     # Another task must stop first, because it writes to the same volume on the node.
     STILL_STOPPING = 9
     UNHEALTHY = 10
-    # A restore or a move is replacing one of the task's volumes on the node.
+    # A transfer is replacing one of the task's datasets.
     TRANSFER = 11
+    DATA_IN_DOUBT = 12
 
 
 # These reasons for rejecting a node may go away when one of its tasks ends.

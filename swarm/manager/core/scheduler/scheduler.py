@@ -17,6 +17,9 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.allocator.data_paths import why_no_networks
+from swarm.manager.core.datasets.bind_sources import require_found_paths
+from swarm.manager.core.datasets.members import Assignment
+from swarm.manager.core.datasets.mounts import locate_data, may_have_data
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler import explain, volume_affinity
 from swarm.manager.core.scheduler.demand import Demand
@@ -30,8 +33,6 @@ from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.manager.core.store import Draft, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by
-from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.bind_sources import require_found_paths
 from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import has_started, is_container, was_cancelled
@@ -142,9 +143,9 @@ class Scheduler:
                 self.retry_shortages()
 
     def retry_tasks_with_data(self) -> None:
-        """Requeue the blocked tasks with volumes, after a record or a service's labels changed."""
+        """Requeue the blocked tasks with volumes, after a dataset or a service's labels changed."""
         for key in self._blocked:
-            if key.slot:
+            if key.slot or key.node_id:
                 self._queue.setdefault(key, OrderedDict())
 
     def retry_shortages(self) -> None:
@@ -323,8 +324,9 @@ class Scheduler:
     def _pop_waiting(
         self, draft: Draft, key: GroupKey, ids: OrderedDict[str, None], most: int
     ) -> list[api.Task]:
-        demand = self.nodes.demand(draft, key.service_id, key.revision)
-        is_mixed = not key.slot and records.has_unnamed_data(draft, key.service_id, demand.folders)
+        is_mixed = not (key.slot or key.node_id) and may_have_data(
+            draft, key.service_id, key.revision
+        )
         # A removed service's tasks are about to be deleted.
         is_removed = draft.base.service(key.service_id) is None
         tasks: list[api.Task] = []
@@ -345,11 +347,14 @@ class Scheduler:
     ) -> Sequence[str]:
         """Choose a node for each task in order, stopping at the first task that doesn't fit."""
         demand = self.nodes.demand(draft, key.service_id, key.revision)
+        is_special = key.slot or key.node_id
+        affinity = volume_affinity.affinity_of(draft, self.nodes, tasks[0]) if is_special else None
         if key.node_id:
-            fits = volume_affinity.rejection_on(draft, self.nodes, tasks[0], key.node_id) is None
-            return [key.node_id] if fits else []
-        affinity = volume_affinity.affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
-        is_free = affinity is None or not (affinity.restricts or affinity.has_transfer)
+            reason = volume_affinity.rejection_on(
+                draft, self.nodes, tasks[0], affinity, key.node_id
+            )
+            return [key.node_id] if reason is None else []
+        is_free = affinity is None or not (affinity.restricts or affinity.location.found)
         home = _home_of_container(draft, tasks[0]) if is_free and len(tasks) == 1 else ""
         if home and self._reason_on(home, key.service_id, demand) is None:
             return [home]
@@ -395,9 +400,8 @@ class Scheduler:
             assigned.assigned_generic.extend(info.assign_generic(task.id, demand))
         require_found_paths(draft, assigned)
         slots = [slot_key(assigned)]
-        if info is not None and (demand.volumes or self._group_of[task.id].slot or not task.slot):
-            with draft.group(slots[0]):
-                records.record_assignment(draft, assigned, demand.volumes, info.node)
+        if demand.volumes or self._group_of[task.id].slot or not task.slot:
+            Assignment(draft, locate_data(draft, task), assigned, node_id, now_ns).add_volumes()
         if demand.max_replicas_per_node:
             slots += _slots_making_room(draft, assigned)
         for slot in slots:
@@ -422,13 +426,24 @@ class Scheduler:
         first = draft.task(next(iter(tasks)))
         affinity = (
             volume_affinity.affinity_of(draft, self.nodes, first)
-            if key.slot and first is not None
+            if (key.slot or key.node_id) and first is not None
             else None
         )
         demand = self.nodes.demand(draft, key.service_id, key.revision)
         if first is not None and (affinity is not None or key.node_id):
-            node_ids = affinity.select_nodes(self.nodes.walk(demand)) if affinity else [key.node_id]
-            rejected = volume_affinity.rejections_on(draft, self.nodes, first, node_ids)
+            node_ids = [key.node_id]
+            if affinity is not None and not key.node_id:
+                node_ids = affinity.select_nodes(self.nodes.walk(demand))
+            rejected = {
+                node_id: reason
+                for node_id in node_ids
+                if (
+                    reason := volume_affinity.rejection_on(
+                        draft, self.nodes, first, affinity, node_id
+                    )
+                )
+                is not None
+            }
         else:
             others = (info for info in self.nodes if info.node.id not in known)
             rejected = known | rejections_by_node(others, key.service_id, demand)

@@ -83,7 +83,7 @@ def claim_of_row(row: StoreObject | None) -> Claim:
         case api.Volume():
             holder, amounts = stack_of_name(row.name), {Pool(Resource.VOLUMES): 1}
         case api.Transfer():
-            holder = row.stack or max(map(stack_of_name, (row.repository, *row.volumes)))
+            holder = row.owner.name if row.owner.is_stack else stack_of_name(row.owner.name)
             return Claim(holder, {Pool(Resource.TRANSFERS, str(row.kind)): 1})
         case api.Release():
             holder = row.stack

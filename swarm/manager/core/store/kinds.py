@@ -35,7 +35,7 @@ StoreObject = (
     | api.Image
     | api.Network
     | api.Volume
-    | api.VolumeRecord
+    | api.Dataset
     | api.Release
     | api.Channel
     | api.BackupTarget
@@ -96,14 +96,19 @@ def by_number(node: api.Node) -> list[int]:
     return [node.number] if node.number else []
 
 
-def by_reported_volume(node: api.Node) -> list[str]:
-    return [volume.name for volume in node.description.volumes]
+def by_outside_volume(node: api.Node) -> Sequence[str]:
+    return node.description.outside_volumes
 
 
-def by_awaited_marks(node: api.Node) -> list[bool]:
-    """Index a node under True while a recovered cluster can expect its volume marks soon."""
+def by_reported_dataset(node: api.Node) -> list[str]:
+    return [dataset.id for dataset in node.description.data.generations]
+
+
+def by_reported_incarnation(node: api.Node) -> list[int]:
+    """Index a node that a recovered cluster can expect a report from soon."""
     is_silent = node.status.state == api.NODE_STATE_DOWN or node.HasField("quarantine")
-    return [True] if node.HasField("recovered_from") and not is_silent else []
+    has_reported = node.HasField("reported_incarnation")
+    return [node.reported_incarnation] if has_reported and not is_silent else []
 
 
 def has_unreported_images(node: api.Node) -> bool:
@@ -206,52 +211,29 @@ def by_revision(release: api.Release) -> list[tuple[str, int]]:
     return [(entry.service_id, entry.revision) for entry in release.services]
 
 
-def by_volume_name(record: api.VolumeRecord) -> tuple[str]:
-    return (record.name,)
+def by_volume_name(dataset: api.Dataset) -> list[Hashable]:
+    """Index a dataset under its volumes' names, alone and with its node's id."""
+    names = [volume.name for volume in dataset.volumes]
+    return [*names, *((name, dataset.node_id) for name in names)]
 
 
-def by_node(record: api.VolumeRecord) -> tuple[str]:
-    return (record.node_id,)
+def by_node(dataset: api.Dataset) -> tuple[str]:
+    return (dataset.node_id,)
 
 
-def by_disputing_node(record: api.VolumeRecord) -> Sequence[str]:
-    return record.disputed_by
+def by_owner_name(row: api.Dataset | api.Transfer) -> tuple[str]:
+    return (row.owner.name,)
 
 
-def by_key_digest(record: api.VolumeRecord) -> tuple[bytes]:
-    return (record.key_digest,)
+def by_user(dataset: api.Dataset) -> list[Hashable]:
+    """Index a dataset under each `VolumeUser.service`, alone and in a SlotKey."""
+    users = (user for volume in dataset.volumes for user in volume.users)
+    keys = dict.fromkeys(slot_key_of(user.service, user.slot, dataset.node_id) for user in users)
+    return [*keys, *dict.fromkeys(key.service_id for key in keys)]
 
 
-def by_writer(record: api.VolumeRecord) -> list[tuple[str, int]]:
-    return [(writer.service_name, writer.slot) for writer in record.writers]
-
-
-def by_writing_service(record: api.VolumeRecord) -> list[str]:
-    return list(dict.fromkeys(writer.service_name for writer in record.writers))
-
-
-def by_owner(record: api.VolumeRecord) -> list[Hashable]:
-    """Index an anonymous volume under its service's id and name, alone and in a SlotKey."""
-    owners = dict.fromkeys(filter(None, (record.service_id, record.service_name)))
-    return [*owners, *(slot_key_of(owner, record.slot, record.node_id) for owner in owners)]
-
-
-def by_abandonment(record: api.VolumeRecord) -> list[bool]:
-    return [True] if record.abandoned else []
-
-
-def by_discarding_node(record: api.VolumeRecord) -> list[str]:
-    has_step = record.HasField("expiry") and record.expiry.phase != api.EXPIRY_PHASE_KEEPING
-    return [record.node_id] if has_step else []
-
-
-def by_transferred_volume(transfer: api.Transfer) -> Sequence[str]:
-    return transfer.volumes
-
-
-def by_set(transfer: api.Transfer) -> tuple[str]:
-    """Index a transfer under its set. One that isn't a part of a stack's is a set by itself."""
-    return (transfer.set_id or transfer.id,)
+def by_dataset(transfer: api.Transfer) -> tuple[str]:
+    return (transfer.dataset_id,)
 
 
 def by_phase(transfer: api.Transfer) -> tuple[int]:
@@ -292,8 +274,9 @@ KINDS: Sequence[Kind[Any]] = (
             by_readiness,
             by_number,
             by_role,
-            by_reported_volume,
-            by_awaited_marks,
+            by_outside_volume,
+            by_reported_dataset,
+            by_reported_incarnation,
             by_held_image,
             by_unreported_images,
             by_wireguard_key,
@@ -360,21 +343,7 @@ KINDS: Sequence[Kind[Any]] = (
         name_taken="network with name {name} already exists. Choose another name, or remove it.",
     ),
     Kind(api.Volume, api.TABLE_VOLUME, names=lambda volume: [volume.name]),
-    Kind(
-        api.VolumeRecord,
-        api.TABLE_VOLUME_RECORD,
-        indexes=[
-            by_volume_name,
-            by_node,
-            by_key_digest,
-            by_writer,
-            by_writing_service,
-            by_abandonment,
-            by_owner,
-            by_discarding_node,
-            by_disputing_node,
-        ],
-    ),
+    Kind(api.Dataset, api.TABLE_DATASET, indexes=[by_volume_name, by_node, by_owner_name, by_user]),
     Kind(
         api.Release,
         api.TABLE_RELEASE,
@@ -391,7 +360,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Transfer,
         api.TABLE_TRANSFER,
-        indexes=[by_transferred_volume, by_set, by_phase, by_involved_node, by_repository],
+        indexes=[by_dataset, by_owner_name, by_phase, by_involved_node, by_repository],
     ),
     Kind(
         api.User,

@@ -1,1 +1,1 @@
-"""Back up, restore and move volumes (docs/design/data.md). Start at phases.py."""
+"""Back up datasets, and build their next generations (docs/design/data.md). Start at phases.py."""

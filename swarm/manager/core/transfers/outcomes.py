@@ -1,22 +1,24 @@
-"""End a transfer, and write its result into the volume records in the same transaction."""
+"""End a transfer, and write its result into its dataset in the same transaction."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from swarm import api
+from swarm.manager.core.datasets import generations, rows
+from swarm.manager.core.datasets.coverage import target_of_last
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import Draft, View
-from swarm.manager.core.store.kinds import by_set
-from swarm.manager.core.volumes import anonymous, records
-from swarm.manager.core.volumes.coverage import target_of_last
-from swarm.model.limits import TRANSFER_ERROR_MAX
+from swarm.manager.core.transfers import imports
+from swarm.manager.core.transfers.destinations import dataset_of
+from swarm.manager.core.transfers.migrations import repeat_migrations
+from swarm.model.limits import ANCESTORS_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
-from swarm.model.transfers import describe_transfer, is_backup, is_copy, is_in_place, kept_id_of
-from swarm.model.units import blank_unprintable, ellipsis
+from swarm.model.transfers import is_backup, is_in_place, name_volumes
+from swarm.model.units import blank_unprintable, ellipsis, truncate_id
+from swarm.model.volumes import is_folder
 
 _BACKUP_ID_LENGTH = 64
-
-_StatusRow = api.VolumeRecord | api.BackupTarget
 
 
 def as_text(text: str) -> str:
@@ -27,7 +29,7 @@ def as_text(text: str) -> str:
 def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int) -> None:
     error = as_text(error)
     draft.replace(_ended(transfer, now_ns, error=error))
-    for status in _edit_statuses(draft, transfer) if is_backup(transfer) else ():
+    for status in _edit_status(draft, transfer) if is_backup(transfer) else ():
         status.attempted_at_ns = now_ns
         if not status.HasField("last"):
             # The attempt may have left a snapshot, which must not be taken for lost data.
@@ -36,11 +38,6 @@ def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int
             status.error = error
         if transfer.damage:
             status.damage, status.is_missing = transfer.damage, True
-    may_be_installed = transfer.cancelled and transfer.phase == api.TRANSFER_PHASE_INSTALLING
-    if is_copy(transfer) and may_be_installed and (node := draft.node(transfer.node_id)):
-        # The tasks return to the original, so no service may start on this copy later.
-        outdated = records.new_record(transfer.volumes[1], node)
-        _put_record(draft, copy_with(outdated, adopted=True, abandoned=True, created=True))
 
 
 def record_backup(
@@ -54,16 +51,14 @@ def record_backup(
     backup.size_bytes = result.backup.size_bytes
     # The node's clock may be wrong.
     backup.taken_at_ns = min(max(result.backup.taken_at_ns, transfer.meta.created_at_ns), now_ns)
-    backup.volumes[:] = transfer.volumes
-    backup.hostname = draft.node_name(transfer.node_id)
-    if transfer.set_id:
-        backup.part.is_together = result.backup.part.is_together
+    # The node leaves out a device that isn't a folder.
+    saved = (one for one in transfer.volumes if not one.device or one.name in result.backup.volumes)
+    backup.volumes[:] = [volume.name for volume in saved]
     draft.replace(ended)
-    for status in _edit_statuses(draft, transfer):
-        if not status.series:  # The volume is new, or was restored.
-            first_at_ns = status.first_at_ns or backup.taken_at_ns
-            status.first_at_ns = 0 if status.HasField("last") else first_at_ns
-        _set_last(draft, status, ended)
+    for status in _edit_status(draft, transfer):
+        if not status.HasField("last"):
+            status.first_at_ns = status.first_at_ns or backup.taken_at_ns
+        _set_last(status, ended)
         status.series, status.incarnation = backup.series, draft.incarnation
         status.attempted_at_ns, status.error, status.warning = now_ns, "", warning
         # While there is damage, each check reads all data.
@@ -72,137 +67,127 @@ def record_backup(
             status.checked_at_ns = now_ns
 
 
-def record_stack_backup(draft: Draft, parts: Sequence[api.Transfer]) -> None:
-    """Record whether a set is whole, once all of its parts have ended."""
-    made = [part for part in parts if not part.error]
-    lacking = [part for part in parts if part.error or not part.backup.part.is_together]
-    if not lacking:
-        for part in parts:
-            for status in _edit_statuses(draft, part):
-                status.whole_set_id = part.set_id
-    elif made and not any(part.cancelled for part in parts):
-        stack, cause = parts[0].stack, lacking[0]
-        text = (
-            f"The backup of stack {stack} is incomplete, because the {describe_transfer(cause)} "
-            f"{'has failed' if cause.error else 'has missed the common pause'}. Make another with "
-            f"`swarmctl stack backup {stack}`."
-        )
-        for status in _edit_statuses(draft, made[0]):
-            status.warning = as_text(f"{text} {status.warning}".strip())
-
-
-def list_status_rows(view: View, backup: api.Transfer) -> list[_StatusRow]:
-    """Return the rows that hold the status of what is being backed up."""
+def find_status(view: View, backup: api.Transfer) -> api.BackupStatus:
+    """Return the status of what is being backed up."""
     if backup.kind == api.TRANSFER_KIND_STATE_BACKUP:
-        return list(filter(None, [view.get(api.BackupTarget, backup.target_id)]))
-    rows = (records.get_record(view, name, backup.node_id) for name in backup.volumes)
-    return list(filter(None, rows))
+        return (view.get(api.BackupTarget, backup.target_id) or api.BackupTarget()).state_backup
+    return dataset_of(view, backup).backup
 
 
-def status_in(row: _StatusRow) -> api.BackupStatus:
-    return row.state_backup if isinstance(row, api.BackupTarget) else row.backup
+def _edit_status(draft: Draft, backup: api.Transfer) -> Iterator[api.BackupStatus]:
+    """Yield the status of a backup's data, and write it back once the caller has changed it."""
+    if backup.kind == api.TRANSFER_KIND_STATE_BACKUP:
+        for target in map(copy_with, filter(None, [draft.get(api.BackupTarget, backup.target_id)])):
+            yield target.state_backup
+            draft.replace(target)
+    elif (stored := draft.get(api.Dataset, backup.dataset_id)) is not None and stored.node_id:
+        dataset = copy_with(stored)
+        yield dataset.backup
+        draft.replace(dataset)
 
 
-def _edit_statuses(draft: Draft, backup: api.Transfer) -> Iterator[api.BackupStatus]:
-    """Yield each status of a backup's data, and write it back once the caller has changed it."""
-    for row in map(copy_with, list_status_rows(draft, backup)):
-        yield status_in(row)
-        draft.replace(row)
-
-
-def _set_last(view: View, status: api.BackupStatus, transfer: api.Transfer) -> None:
-    target = view.get(api.BackupTarget, transfer.target_id) or api.BackupTarget()
-    status.target_id, status.target_name = target.id, target.name
-    status.repository, status.is_missing = transfer.repository, False
+def _set_last(status: api.BackupStatus, transfer: api.Transfer) -> None:
+    status.target_id, status.is_missing = transfer.target_id, False
     status.last.CopyFrom(transfer.backup)
 
 
-def record_new_place(draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
-    """Make the installed volumes the ones that tasks use."""
-    node = draft.node(transfer.to_node_id)
-    assert node is not None, "a transfer fails if its destination is removed"
+def record_generation(ctx: PassContext, transfer: api.Transfer) -> None:
+    """Make the generation that the transfer has built the one that tasks use."""
+    draft, ended = ctx.draft, _ended(transfer, ctx.now_ns)
+    old = dataset_of(draft, transfer)
+    if transfer.to_node_id:
+        new = _with_next_generation(draft, old, transfer, ctx.now_ns)
+    else:
+        new = generations.without_data(draft, old, transfer.next_id, ctx.now_ns)
+    if transfer.kind == api.TRANSFER_KIND_IMPORT:
+        ended.writer_ids[:] = imports.stop_writers(ctx, transfer)
+        _record_copy(new, transfer)
+    elif transfer.kind == api.TRANSFER_KIND_MOVE:
+        copied = [*old.generation.copied_ids, old.generation.id]
+        new.generation.copied_ids[:] = copied[-ANCESTORS_MAX:]
+    else:
+        _record_replacement(draft, new.backup, transfer)
+    draft.replace(ended)
+    rows.write_dataset(draft, new)
+    if transfer.kind not in (api.TRANSFER_KIND_IMPORT, api.TRANSFER_KIND_MOVE):
+        repeat_migrations(ctx, new)
+
+
+def _with_next_generation(
+    view: View, old: api.Dataset, transfer: api.Transfer, now_ns: int
+) -> api.Dataset:
+    new = copy_with(old, node_id=transfer.to_node_id, hostname=view.node_name(transfer.to_node_id))
+    places = [*old.forks, api.GenerationPlace(id=_source_of(transfer), node_id=new.node_id)]
+    others = filter(None, (generations.find_reported(view, one.node_id, one.id) for one in places))
+    parents = [*(one.generation for one in others), old.generation]
+    origin = _describe_origin(transfer, old)
+    generation = generations.begin_generation(view, transfer.next_id, parents, origin, now_ns)
     is_move = transfer.kind == api.TRANSFER_KIND_MOVE
-    ended = _ended(transfer, now_ns)
-    draft.replace(copy_with(ended, phase=api.TRANSFER_PHASE_RETIRING) if is_move else ended)
-    for name in transfer.volumes:
-        old = records.get_record(draft, name, transfer.node_id)
-        new = _succeed_record(draft, old, name, node)
-        if not is_move:
-            _record_restore(draft, transfer, new, now_ns)
-        _put_record(draft, new)
-        if old is None or old.id == new.id:
-            continue
-        if is_move:
-            draft.delete(api.TABLE_VOLUME_RECORD, old.id)
-        else:  # Its node may return, with data that is newer than the backup.
-            draft.replace(copy_with(old, abandoned=True))
+    built = {} if is_move else {volume.name: volume for volume in transfer.volumes}
+    is_reset = transfer.kind == api.TRANSFER_KIND_RESET
+    for name, volume in built.items():
+        stored = rows.put_volume(new, name)
+        stored.MergeFrom(volume)
+        stored.created, stored.device = not is_reset, volume.device
+        if _source_of(transfer):
+            generation.takes[name] = _source_of(transfer)
+    for volume in list(new.volumes):
+        is_left = is_reset if volume.name in built else not is_in_place(transfer)
+        if is_left and (is_folder(volume.name) or volume.device):
+            rows.drop_volumes(new, [volume.name])
+        elif is_left:
+            volume.created &= is_move
+        elif volume.name not in built and not volume.device:
+            generation.takes[volume.name] = old.generation.id
+    new.generation.CopyFrom(generation)
+    new.ClearField("forks")
+    return new
 
 
-def _record_restore(
-    view: View, restore: api.Transfer, record: api.VolumeRecord, now_ns: int
-) -> None:
-    """Begin a new series, so that the restored data expires no backup of what it replaces."""
-    status, backup = record.backup, restore.backup
-    if record.lineage:
-        record.written_at_ns = backup.taken_at_ns
+def _source_of(transfer: api.Transfer) -> str:
+    """Return the id of the generation that a return brings back, or ""."""
+    return transfer.sources[0] if transfer.kind == api.TRANSFER_KIND_RETURN else ""
+
+
+def _describe_origin(transfer: api.Transfer, old: api.Dataset) -> str:
+    names = name_volumes(volume.name for volume in transfer.volumes)
+    text = {
+        api.TRANSFER_KIND_MOVE: f"moved from {old.hostname}",
+        api.TRANSFER_KIND_RESTORE: f"restored from backup {truncate_id(transfer.backup.id)}",
+        api.TRANSFER_KIND_RETURN: f"returned to {truncate_id(_source_of(transfer))}",
+        api.TRANSFER_KIND_IMPORT: f"imported {names}",
+    }.get(transfer.kind, f"abandoned {names}")
+    return as_text(text)
+
+
+def _record_copy(dataset: api.Dataset, transfer: api.Transfer) -> None:
+    """Let the source's users change to the copy, which has all their writes for now."""
+    source = rows.find_volume(dataset, transfer.sources[0])
+    copy = rows.put_volume(dataset, transfer.volumes[0].name)
+    for user in source.users if source is not None and source.name != copy.name else ():
+        user.is_copied = True
+        # Each replica must find its own copy.
+        copy.users.add(
+            service=user.service,
+            is_container=user.is_container,
+            slot=user.slot,
+            writes=user.writes,
+            has_left=True,
+        )
+
+
+def _record_replacement(view: View, status: api.BackupStatus, transfer: api.Transfer) -> None:
+    """Begin a new series, so that the new data expires no backup of what it replaces."""
     for field in ("series", "attempted_at_ns", "planned_at_ns", "error", "warning"):
         status.ClearField(field)
+    backup = transfer.backup
     # If the latest backup is of data that had started empty, a restore must still ask.
-    if backup.taken_at_ns >= status.first_at_ns:
+    if backup.id and backup.taken_at_ns >= status.first_at_ns:
         status.first_at_ns = 0
     is_newer = target_of_last(view, status) is None or backup.taken_at_ns > status.last.taken_at_ns
-    if backup.id and is_newer and record.name in restore.sources:
-        _set_last(view, status, restore)
+    if backup.id and is_newer and transfer.repository == transfer.owner.name:
+        _set_last(status, transfer)
         status.first_at_ns = 0
-        status.whole_set_id = backup.part.set_id if restore.set_id else status.whole_set_id
-    if restore.set_id:
-        record.restored.set_id, record.restored.at_ns = restore.set_id, now_ns
-        parts = view.find(api.Transfer, by_set, restore.set_id)
-        record.restored.volume_count = sum(len(part.volumes) for part in parts)
-        if is_in_place(restore) and records.get_record(view, record.name, record.node_id):
-            record.restored.kept_id = kept_id_of(restore.id, record.node_id)
-
-
-def record_copy(draft: Draft, transfer: api.Transfer, stopped_ids: list[str], now_ns: int) -> None:
-    """Record the new volume, and that its data is as new as the original's."""
-    node = draft.node(transfer.node_id)
-    assert node is not None, "a transfer fails if its node is removed"
-    ended = _ended(transfer, now_ns)
-    ended.writer_ids[:] = stopped_ids
-    draft.replace(ended)
-    source, name = transfer.volumes
-    stored = records.get_record(draft, source, node.id)
-    old = stored or records.new_record(source, node)
-    if not old.lineage:
-        old = copy_with(old, lineage=old.id, written_at_ns=now_ns)
-    if stored is not None:
-        draft.replace(old)
-    new = copy_with(records.new_record(name, node), adopted=True, created=True)
-    new.lineage, new.written_at_ns = old.lineage, old.written_at_ns
-    for writer in old.writers:
-        new.writers.add(service_name=writer.service_name, slot=writer.slot)
-    _put_record(draft, new)
-
-
-def _put_record(draft: Draft, record: api.VolumeRecord) -> None:
-    present = draft.get(api.VolumeRecord, record.id)
-    (draft.create if present is None else draft.replace)(record)
-
-
-def _succeed_record(
-    draft: Draft, old: api.VolumeRecord | None, name: str, node: api.Node
-) -> api.VolumeRecord:
-    """Return the record of an installed volume. It inherits the writers of the one it replaces."""
-    new = records.new_record(name, node)
-    anonymous.copy_owner(draft, new)
-    if old is not None:
-        new.adopted, new.lineage, new.written_at_ns = old.adopted, old.lineage, old.written_at_ns
-        new.stack = new.stack or old.stack
-        new.backup.CopyFrom(old.backup)
-        new.writers.extend(copy_with(writer, only_task_id="") for writer in old.writers)
-    new.created = True
-    new.adopted |= not new.writers
-    return new
 
 
 def _ended(transfer: api.Transfer, now_ns: int, **fields: int | str) -> api.Transfer:

@@ -9,26 +9,20 @@ from functools import cached_property
 from typing import Any
 
 from swarm import api
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.coverage import is_current, target_of_last
+from swarm.manager.core.datasets.generations import is_confirmed
+from swarm.manager.core.datasets.policy import policy_of, specs_of_owner, specs_of_volume
+from swarm.manager.core.datasets.reports import list_obsolete
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_involved_node, by_repository
+from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.transfers.expiry import discard_steps
-from swarm.manager.core.transfers.outcomes import list_status_rows, status_in
-from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.coverage import is_current, target_of_last
-from swarm.manager.core.volumes.groups import (
-    Group,
-    find_lead_writer,
-    find_mount,
-    find_users,
-    group_of,
-)
-from swarm.manager.core.volumes.policy import is_excluded, policy_of
-from swarm.model.services import settings
-from swarm.model.stacks.stacks import anonymous_volume_labels
-from swarm.model.transfers import barrier_report_id, find_result, has_ended, is_copy
+from swarm.manager.core.transfers.destinations import dataset_of
+from swarm.manager.core.transfers.outcomes import find_status
+from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
+from swarm.model.transfers import ARCHIVE_SOURCE, find_result
 from swarm.model.units import NS_PER_HOUR
-from swarm.model.volumes import binds_folder
+from swarm.model.volumes import is_folder
 
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
 # These steps only let a peer connect. They end when they are withdrawn, so nobody waits for them.
@@ -39,40 +33,33 @@ NodeStep = tuple[str, api.VolumeStep]
 
 def steps_of(view: View, transfer: api.Transfer) -> list[NodeStep]:
     """Return the steps of the transfer's phase, each with the id of its node."""
-    steps = _Steps(view, transfer)
-    return list(steps.build_for_copy() if is_copy(transfer) else steps.build())
+    return list(_Steps(view, transfer).build())
 
 
-def steps_of_node(view: View, node_id: str) -> api.VolumeSteps:
-    """Return all that a node has to do now. The result holds secrets."""
-    transfers = sorted(view.find(api.Transfer, by_involved_node, node_id), key=lambda row: row.id)
-    steps = [step for row in transfers for at, step in steps_of(view, row) if at == node_id]
-    return api.VolumeSteps(
-        steps=[*steps, *discard_steps(view, node_id)],
-        transfer_ids=[row.id for row in transfers if not has_ended(row)],
-    )
+def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
+    """Return a node's generations, and all that it has to do now. The result holds secrets."""
+    assigned = api.DataAssignments(obsolete_ids=list_obsolete(view, node_id))
+    for dataset in sorted(rows.on_node(view, node_id), key=lambda row: row.id):
+        if is_confirmed(view, dataset):
+            assigned.datasets.append(dataset)
+            assigned.datasets[-1].ClearField("backup")
+            assigned.datasets[-1].ClearField("forks")
+    for row in sorted(view.find(api.Transfer, by_involved_node, node_id), key=lambda row: row.id):
+        assigned.steps.extend(step for at, step in steps_of(view, row) if at == node_id)
+        assigned.working_ids.extend(
+            [row.id, row.next_id] if row.to_node_id == node_id else [row.id]
+        )
+    return assigned
 
 
 def is_standing(step: api.VolumeStep) -> bool:
     return step.WhichOneof("action") in _STANDING_ACTIONS
 
 
-def collect_results(view: View, transfer: api.Transfer) -> list[api.StepResult] | None:
-    """Return the results of the phase's steps, or None while one of them is missing."""
-    awaited = [one for one in steps_of(view, transfer) if not is_standing(one[1])]
-    reported = (find_result(view.node(node_id), step.id) for node_id, step in awaited)
-    results = list(filter(None, reported))
-    return results if len(results) == len(awaited) else None
-
-
-def find_awaited(view: View, backup: api.Transfer) -> api.BackupBarrier:
-    """Return the stage that a backup's step waits for. Without a report, that is FIRST_PASS."""
-    key = barrier_report_id(_step_id(backup, "back_up"))
-    return (find_result(view.node(backup.node_id), key) or api.StepResult()).awaited
-
-
-def _step_id(transfer: api.Transfer, action: str) -> str:
-    return f"{transfer.id}.{transfer.phase}.{action}"
+def has_results(view: View, transfer: api.Transfer) -> bool:
+    """Return True once each step of the phase has a result."""
+    awaited = (one for one in steps_of(view, transfer) if not is_standing(one[1]))
+    return all(find_result(view.node(node_id), step.id) for node_id, step in awaited)
 
 
 def open_as_owner(view: View, target: api.BackupTarget, name: str) -> api.Repository:
@@ -103,60 +90,71 @@ class _Steps:
 
     def build(self) -> Iterator[NodeStep]:
         transfer = self.transfer
-        is_move = transfer.kind == api.TRANSFER_KIND_MOVE
-        match transfer.phase:
-            case api.TRANSFER_PHASE_PREPARING if is_move:
-                yield self._step(transfer.to_node_id, fetch_images=self._fetch_images())
-            case api.TRANSFER_PHASE_COPYING | api.TRANSFER_PHASE_LAST_PASS if is_move:
-                to = _address_of(self.view, transfer.to_node_id)
-                send = api.SendStep(to=to, is_last=transfer.phase == api.TRANSFER_PHASE_LAST_PASS)
-                receive = api.ReceiveStep(peer_node_id=transfer.node_id, is_last=send.is_last)
-                yield self._step(transfer.node_id, send=send)
-                yield self._step(transfer.to_node_id, receive=receive)
-            case api.TRANSFER_PHASE_PREPARING | api.TRANSFER_PHASE_COPYING:
-                target = self.view.get(api.BackupTarget, transfer.target_id)
-                yield from self._use_repository(target) if target is not None else ()
-            case api.TRANSFER_PHASE_INSTALLING if transfer.revert_reason:
-                yield self._step(transfer.to_node_id, revert=api.RevertStep())
-            case api.TRANSFER_PHASE_INSTALLING:
-                install = api.InstallStep(
-                    labels=self._labels, kept_id=transfer.kept_id, sources=transfer.sources
-                )
-                yield self._step(transfer.to_node_id, install=install)
-            case api.TRANSFER_PHASE_RETIRING:
-                yield self._step(transfer.node_id, retire=api.RetireStep())
-            case api.TRANSFER_PHASE_DELETING:
-                yield self._step(transfer.node_id, delete_retired=api.DeleteRetiredStep())
-            case _:
-                pass
-
-    def build_for_copy(self) -> Iterator[NodeStep]:
-        node_id, phase = self.transfer.node_id, self.transfer.phase
-        if phase in (api.TRANSFER_PHASE_COPYING, api.TRANSFER_PHASE_LAST_PASS):
-            is_last = phase == api.TRANSFER_PHASE_LAST_PASS
-            yield self._step(node_id, copy=api.CopyStep(is_last=is_last))
-        elif phase == api.TRANSFER_PHASE_INSTALLING:
-            _, step = self._step(node_id, install=api.InstallStep(labels=[api.VolumeLabels()]))
-            del step.volumes[0]  # The original stays as it is.
-            yield node_id, step
+        kind, is_last = transfer.kind, transfer.phase == api.TRANSFER_PHASE_LAST_PASS
+        is_copying = is_last or transfer.phase == api.TRANSFER_PHASE_COPYING
+        is_preparing = transfer.phase == api.TRANSFER_PHASE_PREPARING
+        if transfer.target_id and (is_copying or is_preparing):
+            target = self.view.get(api.BackupTarget, transfer.target_id)
+            yield from self._use_repository(target) if target is not None else ()
+        elif is_preparing:
+            yield self._step(transfer.to_node_id, fetch_images=self._fetch_images())
+        elif not (is_copying and transfer.to_node_id):
+            return
+        elif kind == api.TRANSFER_KIND_MOVE:
+            send = api.SendStep(to=_address_of(self.view, transfer.to_node_id), is_last=is_last)
+            receive = api.ReceiveStep(peer_node_id=transfer.node_id, is_last=is_last)
+            yield self._step(transfer.node_id, send=send)
+            yield self._step(transfer.to_node_id, receive=receive)
+        elif kind != api.TRANSFER_KIND_IMPORT:
+            check = api.CheckStep(source_id=next(iter(transfer.sources), ""))
+            yield self._step(transfer.to_node_id, check=check)
+        elif not (is_last and transfer.sources[0] == ARCHIVE_SOURCE):
+            yield self._step(transfer.to_node_id, import_files=self._import_files(is_last=is_last))
 
     def _step(self, node_id: str, **action: Any) -> NodeStep:
-        transfer = self.transfer
-        key = _step_id(transfer, next(iter(action)))
-        step = api.VolumeStep(id=key, transfer_id=transfer.id, volumes=transfer.volumes, **action)
+        transfer, dataset = self.transfer, self._dataset
+        key = f"{transfer.id}.{transfer.phase}.{next(iter(action))}"
+        step = api.VolumeStep(id=key, transfer_id=transfer.id, **action)
+        if node_id == transfer.node_id == dataset.node_id and is_confirmed(self.view, dataset):
+            step.generation_id = transfer.generation_id
+        if node_id == transfer.to_node_id:
+            step.next_id = transfer.next_id
+        if transfer.kind == api.TRANSFER_KIND_MOVE:
+            # A new volume may join the dataset until its tasks are stopped.
+            moved = (volume for volume in dataset.volumes if not volume.device)
+            step.volumes.extend(api.DatasetVolume(name=v.name, created=v.created) for v in moved)
+        else:
+            step.volumes.extend(transfer.volumes)
         return node_id, step
 
     @cached_property
-    def _group(self) -> Group:
-        return group_of(self.view, self.transfer.volumes, self.transfer.node_id)
+    def _dataset(self) -> api.Dataset:
+        return dataset_of(self.view, self.transfer)
+
+    @cached_property
+    def _status(self) -> api.BackupStatus:
+        return find_status(self.view, self.transfer)
+
+    def _import_files(self, *, is_last: bool) -> api.ImportStep:
+        source = self.transfer.sources[0]
+        volume = rows.find_volume(self._dataset, source) if self.transfer.generation_id else None
+        if volume is not None and is_folder(volume.device):
+            return api.ImportStep(source=volume.device, is_last=is_last)
+        return api.ImportStep(source=source, is_in_dataset=volume is not None, is_last=is_last)
+
+    def _fetch_images(self) -> api.FetchImagesStep:
+        replicas = rows.list_replicas(self.view, self._dataset)
+        images = {one.spec.task.container.image: one.service.registry_auth for one in replicas}
+        return api.FetchImagesStep(images=images)
 
     def _use_repository(self, target: api.BackupTarget) -> Iterator[NodeStep]:
         transfer = self.transfer
         repository = open_as_owner(self.view, target, transfer.repository)
         if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
-            yield self._step(
-                transfer.node_id, back_up_state=self._back_up_state(target, repository)
-            )
+            back_up = api.BackUpStateStep(repository=repository, series=transfer.backup.series)
+            back_up.last_backup_id = self._last_id
+            self._add_upkeep(back_up, target, [])
+            yield self._step(transfer.node_id, back_up_state=back_up)
             return
         # Every cluster derives the same key from the same password, so keys don't pile up.
         key = hmac.digest(target.secrets.key_seed, transfer.repository.encode(), "sha256").hex()
@@ -175,10 +173,7 @@ class _Steps:
             yield self._step(user_id, back_up=self._back_up(target, repository))
         else:
             download = api.DownloadStep(
-                repository=repository,
-                backup=transfer.backup,
-                sources=transfer.sources,
-                labels=self._labels,
+                repository=repository, backup=transfer.backup, sources=transfer.sources
             )
             yield self._step(user_id, download=download)
         if target.node_id:
@@ -188,112 +183,55 @@ class _Steps:
             yield self._step(target.node_id, serve_repository=serve)
 
     def _back_up(self, target: api.BackupTarget, repository: api.Repository) -> api.BackUpStep:
-        view, transfer, group = self.view, self.transfer, self._group
-        replica = group.lead
-        spec = replica.spec if replica is not None else api.ServiceSpec()
-        task_ids = (
-            task.id
-            for task in find_users(view, transfer.volumes, transfer.node_id)
-            if replica is not None
-            and task.service_id == replica.service.id
-            and task.status.state == task.desired_state == api.TASK_STATE_RUNNING
-        )
-        return api.BackUpStep(
-            repository=repository,
-            series=transfer.backup.series,
-            keep=self._keep_in(target, spec) if replica is not None else {},
-            max_pause_ns=settings.SNAPSHOT_MAX_PAUSE.value_in(spec) or self._writers_pause_ns,
-            before=settings.SNAPSHOT_BEFORE.value_in(spec),
-            after=settings.SNAPSHOT_AFTER.value_in(spec),
-            task_id=next(task_ids, ""),
-            check=self._needs_check,
-            check_all=self._is_damaged,
-            part=transfer.backup.part if transfer.set_id else None,
-            whole_set_id=self._statuses[0].whole_set_id,
-            barrier=transfer.barrier if transfer.HasField("barrier") else None,
-        )
+        step = api.BackUpStep(repository=repository, backup=self.transfer.backup)
+        self._add_upkeep(step, target, specs_of_owner(self.view, self._dataset))
+        step.commands.extend(self._list_commands())
+        # Photos need no pause, even if the stack's database does.
+        for saved in self.transfer.volumes:
+            volume = rows.find_volume(self._dataset, saved.name) or saved
+            specs = specs_of_volume(self.view, volume) or [api.ServiceSpec()]
+            pause_ns = max(map(SNAPSHOT_MAX_PAUSE.value_in, specs))
+            step.max_pause_ns = max(step.max_pause_ns, pause_ns)
+            step.live_volumes.extend([] if pause_ns else [volume.name])
+        return step
 
-    @property
-    def _writers_pause_ns(self) -> int:
-        """The longest pause that the volumes' own services allow.
+    def _list_commands(self) -> Iterator[api.SnapshotCommands]:
+        tasks = rows.find_tasks(self.view, self._dataset)
+        running = [t for t in tasks if t.status.state == t.desired_state == api.TASK_STATE_RUNNING]
+        replicas = rows.list_replicas(self.view, self._dataset)
+        for service, spec, _ in {one.service.id: one for one in replicas}.values():
+            before, after = SNAPSHOT_BEFORE.value_in(spec), SNAPSHOT_AFTER.value_in(spec)
+            if before or after:
+                task_id = next((task.id for task in running if task.service_id == service.id), "")
+                yield api.SnapshotCommands(
+                    service_name=service.name, task_id=task_id, before=before, after=after
+                )
 
-        A service with photos needs no pause, but a database in the same group does.
-        """
-        view, transfer = self.view, self.transfer
-        rows = (records.get_record(view, name, transfer.node_id) for name in transfer.volumes)
-        specs = (find_lead_writer(view, row) for row in rows if row is not None)
-        wanted = (spec for spec in specs if spec is not None and not is_excluded(spec))
-        return max(map(settings.SNAPSHOT_MAX_PAUSE.value_in, wanted), default=0)
-
-    def _back_up_state(
-        self, target: api.BackupTarget, repository: api.Repository
-    ) -> api.BackUpStateStep:
-        return api.BackUpStateStep(
-            repository=repository,
-            series=self.transfer.backup.series,
-            keep=self._keep_in(target, api.ServiceSpec()),
-            check=self._needs_check,
-            check_all=self._is_damaged,
-            last_backup_id=self._last_id,
-        )
-
-    def _keep_in(self, target: api.BackupTarget, spec: api.ServiceSpec) -> dict[str, int]:
-        """Return the rules for what to keep. Backups in a target that isn't planned all stay."""
-        policy = policy_of(self.view, spec)
-        return policy.keep if policy and policy.target_name == target.name else {}
-
-    @cached_property
-    def _statuses(self) -> list[api.BackupStatus]:
-        rows = list_status_rows(self.view, self.transfer)
-        return [status_in(row) for row in rows] or [api.BackupStatus()]
-
-    @property
-    def _is_damaged(self) -> bool:
-        return any(status.damage for status in self._statuses)
-
-    @property
-    def _needs_check(self) -> bool:
-        age_ns = self.transfer.meta.created_at_ns - self._statuses[0].checked_at_ns
-        return self._is_damaged or age_ns > _CHECK_PERIOD_NS
+    def _add_upkeep(
+        self,
+        step: api.BackUpStep | api.BackUpStateStep,
+        target: api.BackupTarget,
+        specs: list[api.ServiceSpec],
+    ) -> None:
+        """Say what to keep and to check. Backups in a target that isn't planned all stay."""
+        policy = policy_of(self.view, specs)
+        # Without services, nothing says which labels the data had.
+        is_planned = specs or isinstance(step, api.BackUpStateStep)
+        if policy is not None and policy.target_name == target.name and is_planned:
+            step.keep.update(policy.keep)
+        age_ns = self.transfer.meta.created_at_ns - self._status.checked_at_ns
+        step.check_all = bool(self._status.damage)
+        step.check = step.check_all or age_ns > _CHECK_PERIOD_NS
 
     @property
     def _has_made_repository(self) -> bool:
         """True if the key must open a restore's repository, unless a worker has swapped that."""
-        names = {*self.transfer.sources, *self.transfer.volumes}
-        statuses = (row.backup for name in names for row in records.records_named(self.view, name))
-        places = by_repository(self.transfer)
-        return any((status.target_id, status.repository) in places for status in statuses)
+        datasets = rows.of_owner(self.view, self.transfer.repository)
+        return any(row.backup.target_id == self.transfer.target_id for row in datasets)
 
     @property
     def _last_id(self) -> str:
         """The id of a backup that the repository must still have, or ""."""
-        for status in self._statuses:
-            target = target_of_last(self.view, status) or api.BackupTarget()
-            is_here = (target.id, status.repository) in by_repository(self.transfer)
-            if is_here and is_current(self.view, status):
-                return status.last.id
-        return ""
-
-    def _fetch_images(self) -> api.FetchImagesStep:
-        replicas = self._group.replicas
-        images = {one.spec.task.container.image: one.service.registry_auth for one in replicas}
-        return api.FetchImagesStep(images=images)
-
-    @property
-    def _labels(self) -> list[api.VolumeLabels]:
-        return [*map(self._labels_of, self.transfer.volumes)]
-
-    def _labels_of(self, name: str) -> api.VolumeLabels:
-        """Return the labels and options that the volume would get if a task created it."""
-        for record in records.records_named(self.view, name):
-            if record.service_id:
-                labels = anonymous_volume_labels(record.service_id, record.slot)
-                return api.VolumeLabels(labels=labels)
-        node = self.view.node(self.transfer.to_node_id) or api.Node()
-        mount = find_mount(self.view, self._group.replicas, name, node)
-        # Other options may have a password, and a volume that moves has none.
-        is_restore = self.transfer.kind == api.TRANSFER_KIND_RESTORE
-        options = (
-            mount.volume_options if is_restore and binds_folder(mount.volume_options) else None
-        )
-        return api.VolumeLabels(labels=mount.volume_labels, options=options)
+        target = target_of_last(self.view, self._status) or api.BackupTarget()
+        is_here = target.id == self.transfer.target_id and is_current(self.view, self._status)
+        return self._status.last.id if is_here else ""

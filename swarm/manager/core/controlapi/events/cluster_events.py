@@ -118,7 +118,7 @@ def _transfer_event(
     else:
         return None
     attributes = {
-        "name": ",".join(transfer.volumes),
+        "name": transfer.owner.name,
         "kind": kind_name(transfer),
         "node": transfer.node_id and view.node_name(transfer.node_id),
         "to": transfer.to_node_id and view.node_name(transfer.to_node_id),

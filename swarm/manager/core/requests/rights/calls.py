@@ -11,32 +11,31 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.controlapi import images, objects, resolve, transfers
-from swarm.manager.core.controlapi.copy_sources import find_source
+from swarm.manager.core.controlapi import data_references, images, objects, resolve, transfers
 from swarm.manager.core.controlapi.ownership import (
     stack_of_image_name,
+    stack_of_owner,
+    stack_of_repository,
     stack_of_row,
     stack_of_service_name,
     stack_of_volume,
 )
-from swarm.manager.core.controlapi.stack_backups import find_origins
-from swarm.manager.core.controlapi.volume_choices import full_name
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests.rights.callers import identify_token, is_admin
 from swarm.manager.core.requests.rights.refusals import ask_for, refuse, require_stack
 from swarm.manager.core.requests.rights.transactions import (
     check_image_name,
-    check_repository,
     describe_row,
     require_no_violation,
 )
 from swarm.manager.core.store import StoreObject, View, noun_of
 from swarm.manager.core.store.image_names import is_own, without_address
-from swarm.manager.core.volumes.records import get_record
 from swarm.model.cluster.users import action_of, role_name
 from swarm.model.containers.isolation import confines_nothing
 from swarm.model.images.reference import scope_build_digest
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
+from swarm.model.transfers import ARCHIVE_SOURCE
 from swarm.model.volumes import describe_volume
 
 _METHODS_BY_ROLE = {
@@ -44,7 +43,8 @@ _METHODS_BY_ROLE = {
         GetCaller Audit AppendAudit GetCluster WatchManagers GetRegistry GetNode ListNodes
         GetService ListServices ServiceHistory StackHistory GetTask ListTasks ServiceLogs Explain
         GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
-        GetImage ListImages ListVolumes ListBackups ListCoverage ListTransfers ListBackupTargets
+        GetImage ListImages ListVolumes ListGenerations ListBackups ListCoverage ListTransfers
+        ListBackupTargets
         Stats GetUsage DiskUsage Watch WatchProblems Events RemoveToken
     """,
     api.USER_ROLE_DEPLOYER: """
@@ -54,8 +54,8 @@ _METHODS_BY_ROLE = {
         CreateNetwork RemoveNetwork
         TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
         ResolveImages BuildImage CheckRegistryAccess
-        CreateVolume RemoveVolumeDefinition RemoveVolumes ChooseVolumes CreateTransfer
-        CancelTransfer
+        CreateVolume RemoveVolumeDefinition RemoveVolumes LeaveVolumes CreateTransfer
+        CancelTransfer SendArchive ReadBackup
         Attach ReadFiles WriteFiles ReadRoot CommitContainer ListProcesses
         StartContainer StopContainer KillContainer
     """,
@@ -172,19 +172,28 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
             yield _Named(request.stack, f"change stack {request.stack}")
         case api.StackHistoryRequest():
             yield _Named(request.name, f"read stack {request.name}")
-        case api.CreateTransferRequest(stack=name) | api.ListBackupsRequest(stack=name) if name:
-            for stack in filter(None, (name, getattr(request, "as_name", ""))):
-                yield _Named(stack, f"use the backups of stack {stack}")
-        case api.ChooseVolumesRequest(service=name) if name:
+        case api.CreateTransferRequest():
+            yield from _find_transferred(view, request)
+        case api.ListBackupsRequest() | api.ReadBackupRequest():
+            yield _name_backups(view, request.name)
+        case api.SendArchiveRequest(transfer_id=key) if key:
+            yield _Named(
+                stack_of_row(view, objects.require(view, api.Transfer, key)), "fill a volume"
+            )
+        case api.LeaveVolumesRequest(service=name):
             yield _Named(stack_of_service_name(view, name), f"change service {name}")
+        case api.RemoveVolumesRequest():
+            for place in request.volumes:
+                if place.name:
+                    yield _name_volume(view, place.name)
+                else:
+                    yield _name_generation(view, place.generation_id, place.node_id)
         case _:
             for row in _find_changed(view, request):
                 yield _Named(stack_of_row(view, row), f"change {describe_row(row)}")
             for verb, row in _find_read(view, request):
                 entered = row if verb == "enter" else None
                 yield _Named(stack_of_row(view, row), f"{verb} {describe_row(row)}", entered)
-            for name in _volume_names(view, request):
-                yield _Named(stack_of_volume(view, name), f"use the {describe_volume(name)}")
 
 
 def _find_changed(view: View, request: Message) -> Iterator[StoreObject]:
@@ -247,21 +256,37 @@ def _check_entry(view: View, user: api.User, row: api.Service | api.Task, action
         raise refuse(user, f"{action}, because its node's runtime process confines nothing", remedy)
 
 
-def _volume_names(view: View, request: Message) -> list[str]:
-    match request:
-        case api.RemoveVolumesRequest():
-            return [place.name for place in request.volumes]
-        case api.ChooseVolumesRequest():
-            references = request.names
-        case api.ListBackupsRequest():
-            references = [request.volume]
-        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY):
-            return [find_source(view, request.volume)[0], request.as_name]
-        case api.CreateTransferRequest():
-            references = filter(None, (request.volume, request.as_name))
+def _find_transferred(view: View, request: api.CreateTransferRequest) -> Iterator[_Named]:
+    match request.kind:
+        case api.TRANSFER_KIND_IMPORT:
+            source, _ = transfers.find_source(view, request.name)
+            names = (name for name in (source, request.as_name) if name != ARCHIVE_SOURCE)
+            yield from (_name_volume(view, name) for name in names)
+        case api.TRANSFER_KIND_RESET:
+            yield from (_name_volume(view, name) for name in request.volumes)
+        case api.TRANSFER_KIND_RETURN:
+            yield _name_generation(view, request.name, request.node)
+        case api.TRANSFER_KIND_STATE_BACKUP:
+            yield _Named("", "back up the cluster's state")
         case _:
-            return []
-    return [full_name(view, reference) for reference in references]
+            yield _name_backups(view, request.name)
+            if request.as_name:
+                yield _Named(request.as_name, f"change stack {request.as_name}")
+
+
+def _name_volume(view: View, reference: str) -> _Named:
+    name = data_references.full_name(view, reference)
+    return _Named(stack_of_volume(view, name), f"use the {describe_volume(name)}")
+
+
+def _name_backups(view: View, reference: str) -> _Named:
+    repository = data_references.find_repository(view, reference)
+    return _Named(stack_of_repository(view, repository), f"use the data of {reference}")
+
+
+def _name_generation(view: View, prefix: str, node: str) -> _Named:
+    _, shown = data_references.find_generation(view, prefix, node)
+    return _Named(stack_of_owner(shown.owner), f"use the generation {prefix}")
 
 
 def _image_names(view: View, request: Message) -> list[str]:
@@ -307,27 +332,19 @@ def _check_options(view: View, user: api.User, request: Message) -> None:
         case api.RemoveTokenRequest():
             if identify_token(view, request.reference).user_id not in ("", user.id):
                 action = "revoke another user's token"
-        case api.RemoveVolumesRequest() if request.kept:
-            action = "remove kept folders"
         case api.ListProcessesRequest() if request.ps_args not in _PS_ARGUMENTS:
             raise refuse(user, "give these arguments to ps", "Use none, -ef or aux.")
-        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP):
-            action = "back up the cluster's state"
-        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY):
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_IMPORT) if (
+            request.name != ARCHIVE_SOURCE
+        ):
             # A volume that the cluster hasn't placed may be bound to any folder of its node.
-            if get_record(view, *find_source(view, request.volume)) is None:
+            if not rows.with_volume(view, *transfers.find_source(view, request.name)):
                 action = "copy data that no task has used"
-        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP | api.TRANSFER_KIND_MOVE):
+        case api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP):
             pass
-        case api.CreateTransferRequest() | api.ListBackupsRequest():
-            if request.origin:
-                action = "choose with --from where backups are read"
-            elif request.stack:
-                for origin in find_origins(view, request.stack, ""):
-                    check_repository(view, user, origin.repository)
-            elif not getattr(request, "kept_id", ""):
-                subject = transfers.Subject(view, request.volume, request.node)
-                check_repository(view, user, subject.find_origin("")[1])
+        case api.CreateTransferRequest() | api.ListBackupsRequest() | api.ReadBackupRequest():
+            # Another target may have the backups of another cluster's stack.
+            action = "choose with --target where backups are read" if request.target else ""
         case _:
             pass
     if action:

@@ -11,11 +11,13 @@ from swarm.manager.core.controlapi.ownership import (
     check_not_nested,
     row_changes,
     stack_of_image_name,
+    stack_of_owner,
     stack_of_row,
     stack_of_service,
     stack_of_service_name,
     stack_of_volume,
 )
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.requests.rights.proxy_labels import find_proxy_violation
 from swarm.manager.core.requests.rights.refusals import (
@@ -30,14 +32,15 @@ from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, ta
 from swarm.manager.core.store.image_names import without_address
 from swarm.manager.core.store.kinds import by_image
 from swarm.manager.core.store.objects import replacement_of
-from swarm.manager.core.volumes.groups import group_of
+from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.model.images.reference import image_key
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations, stack_of_name
+from swarm.model.transfers import ARCHIVE_SOURCE
 from swarm.model.units import truncate_id
-from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
+from swarm.model.volumes import describe_owner, describe_volume, is_anonymous_name, is_folder
 
 
 def check_transaction(view: View, user: api.User, transaction: api.Transaction) -> None:
@@ -72,8 +75,8 @@ def _check_change(
         _check_image(view, user, change)
         return
     if (
-        isinstance(old, api.VolumeRecord)
-        and isinstance(new, api.VolumeRecord)
+        isinstance(old, api.Dataset)
+        and isinstance(new, api.Dataset)
         and _is_own_consent(view, user, old, new)
     ):
         return
@@ -111,19 +114,21 @@ def _only_revokes_own_token(user: api.User, transaction: api.Transaction) -> boo
     return expected != user and change == replacement_of(expected)
 
 
-def _is_own_consent(
-    view: View, user: api.User, old: api.VolumeRecord, new: api.VolumeRecord
-) -> bool:
+def _is_own_consent(view: View, user: api.User, old: api.Dataset, new: api.Dataset) -> bool:
     """Return True if the change only says whether the user's services may leave the data.
 
     They may have to leave a folder or a volume that belongs to no stack.
     """
     before, after = copy_with(old), copy_with(new)
-    writers = (*before.writers, *after.writers)
-    own = [w for w in writers if owns_stack(user, stack_of_service_name(view, w.service_name))]
-    for writer in own:
-        writer.may_leave_after = ""
+    entries = (one for row in (before, after) for volume in row.volumes for one in volume.users)
+    own = [one for one in entries if owns_stack(user, _stack_of_user(view, one))]
+    for entry in own:
+        entry.may_leave_after = ""
     return bool(own) and before == after
+
+
+def _stack_of_user(view: View, entry: api.VolumeUser) -> str:
+    return (stack_of_service if entry.is_container else stack_of_service_name)(view, entry.service)
 
 
 def describe_row(row: StoreObject) -> str:
@@ -137,8 +142,10 @@ def describe_row(row: StoreObject) -> str:
             return f"a task of service {row.service_name}"
         case api.Secret() | api.Config() | api.Network():
             return f"{noun_of(table_of(row))} {row.spec.annotations.name}"
-        case api.Volume() | api.VolumeRecord():
+        case api.Volume():
             return describe_volume(row.name)
+        case api.Dataset():
+            return f"the {rows.describe_dataset(row)}"
         case _:
             return f"{noun_of(table_of(row))} {row.id}"
 
@@ -188,29 +195,26 @@ def require_no_violation(
 
 
 def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
-    # A stack's folders are those that its services mount, and these services are checked below.
-    has_folders = bool(transfer.stack) and user.spec.host_access
-    for name in transfer.volumes or [""]:
-        if not (has_folders and is_folder(name)):
-            require_stack(user, stack_of_volume(view, name), f"copy the {describe_volume(name)}")
-    if transfer.repository:
-        check_repository(view, user, transfer.repository)
-    for name in transfer.sources:
-        # Only a repository tells whose a folder or a former anonymous volume was.
-        is_own = transfer.repository and (is_anonymous_name(name) or is_folder(name))
-        if not is_own and name not in transfer.volumes:
-            action = f"restore the {describe_volume(name)}"
-            require_stack(user, stack_of_volume(view, name), action)
-    for replica in group_of(view, transfer.volumes, transfer.node_id).replicas:
+    for owner in (transfer.owner, *([transfer.backup.owner] if transfer.backup.id else ())):
+        require_stack(user, stack_of_owner(owner), f"use the data of {describe_owner(owner)}")
+    names = [volume.name for volume in transfer.volumes]
+    if transfer.kind == api.TRANSFER_KIND_IMPORT:
+        names += (name for name in transfer.sources if name != ARCHIVE_SOURCE)
+    # A backup and a move change no files.
+    for name in (
+        () if transfer.kind in (api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_MOVE) else names
+    ):
+        is_restored = transfer.kind == api.TRANSFER_KIND_RESTORE
+        # Only the stack's own services and backups bring such a name into a restore.
+        if not (
+            is_restored and (is_anonymous_name(name) or (is_folder(name) and user.spec.host_access))
+        ):
+            require_stack(user, stack_of_volume(view, name), f"change the {describe_volume(name)}")
+    for replica in rows.list_replicas(view, dataset_of(view, transfer)):
         action = f"interrupt service {replica.service.name}"
         require_stack(user, stack_of_service(view, replica.service.id), action)
     if transfer.by_drain:
         raise refuse(user, "cancel a move that belongs to a node's drain")
-
-
-def check_repository(view: View, user: api.User, name: str) -> None:
-    """Raise Refused unless the backups of the service with this name are the user's."""
-    require_stack(user, stack_of_service_name(view, name), f"use the backups of {name}")
 
 
 def _check_image(view: View, user: api.User, change: RowChange) -> None:

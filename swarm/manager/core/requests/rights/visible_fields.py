@@ -42,16 +42,16 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.Meta, api.Platform, api.Resources, api.PortConfig, api.NetworkAddress, api.PortEndpoint,
     api.ResourceRequirements, api.RestartPolicy, api.Placement, api.UpdateConfig, api.EndpointSpec,
     api.ReplicatedService, api.GlobalService, api.ReplicatedJob, api.GlobalJob, api.Canary,
-    api.ServiceDependency, api.GenericResource, api.TaskVolume, api.TaskUsage, api.PlannedTask,
+    api.ServiceDependency, api.GenericResource, api.TaskUsage, api.PlannedTask,
     api.ClusterSpec, api.NetworkSettings, api.NodeSpec, api.NodeStatus, api.EngineDescription,
-    api.NodeImages, api.NodeVolume, api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
+    api.NodeImages, api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
     api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.DiskItem, api.ImageBlob,
-    api.KeptFolder, api.TransferProgress, api.FormerRoot, api.Usage,
+    api.DatasetOwner, api.TransferProgress, api.FormerRoot, api.Usage,
     # The handlers of these answers return only what concerns the caller.
-    api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse,
+    api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse, api.GenerationView,
     # `check_call` has made sure that these parts are about the caller's own objects.
-    api.ReleaseView, api.VolumeBackup, api.VolumeChoice, api.VolumeRemoval, api.ResolvedImage,
-    api.AttachOutput, api.PathStat, api.ProcessRow, api.StackBackup, api.ContextQuery,
+    api.ReleaseView, api.VolumeBackup, api.VolumeRemoval, api.ResolvedImage,
+    api.AttachOutput, api.PathStat, api.ProcessRow, api.ContextQuery,
 })  # fmt: skip
 
 # These fields are shown of objects that aren't the reader's own. A message that is in neither table
@@ -74,6 +74,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Task: "id meta service_id service_name slot node_id revision desired_state status "
     "start_after_ns running_at_ns replaces addresses failures failing_since_ns outgoing run "
     "volumes stranded_id",
+    api.TaskVolume: "name writable target",
     api.TaskStatus: "state timestamp_ns container endpoints",
     api.ContainerStatus: "container_id exit_code health",
     api.TaskView: "task spec is_stateful node_down left_as_is",
@@ -88,18 +89,18 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     "user_id keeper_node_ids platforms registry_digests build_digests",
     api.GetImageResponse: "image layer_bytes",
     # `volume prune` skips other stacks' volumes, because it doesn't see that they are dangling.
-    api.Volume: "alias service_name stack "
+    api.Volume: "service_name owner "
     "name node_id driver created_at_ns labels in_use hostname id meta status is_lost "
-    "is_abandoned size_bytes",
+    "size_bytes",
     api.TransferView: "transfer hostname to_hostname services progress",
-    api.Transfer: "id meta kind phase volumes node_id to_node_id by_drain ended_at_ns cancelled",
+    api.Transfer: "id meta kind phase owner node_id to_node_id by_drain ended_at_ns cancelled",
     api.BackupTarget: "id meta name is_default",
     api.ClusterView: "cluster managers nodes leader_node_id",
     api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network "
     "is_test_restore",
     api.NodeView: "node manager volumes_to_move",
     api.Node: "id meta spec description status role certificate_pem number",
-    api.NodeDescription: "hostname platform resources engine images volumes data_path port_faults "
+    api.NodeDescription: "hostname platform resources engine images data_path port_faults "
     "routes conditions root_ids",
     api.NodeUse: "node resources",
     api.ExplainResponse: "index name running wanted waiting failing placed node note problems",

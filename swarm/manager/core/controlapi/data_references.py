@@ -1,0 +1,138 @@
+"""Find the datasets, volumes and generations that a user's words mean."""
+
+from collections.abc import Iterator, Sequence
+
+from swarm import api
+from swarm.manager.core.controlapi.annotations import check_name
+from swarm.manager.core.datasets import reports, rows
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_volume_name
+from swarm.manager.core.store.objects import hostname_of
+from swarm.model.transfers import STATE_REPOSITORY
+from swarm.model.units import ellipsis, join_names
+from swarm.model.volumes import PREFIX_MIN, is_anonymous_name, resolve_unnamed
+
+_QUOTED_LENGTH_MAX = 200
+
+
+def full_name(view: View, reference: str) -> str:
+    """Resolve SERVICE:/PATH, or the first digits of a container's unnamed volume."""
+    name = resolve_unnamed(reference).rstrip("/") or reference
+    if len(name) < PREFIX_MIN or rows.with_volume(view, name):
+        return name
+    keys = (
+        view.index_keys(api.Dataset, by_volume_name)
+        if is_anonymous_name(name.ljust(64, "0"))
+        else ()
+    )
+    found = [k for k in keys if isinstance(k, str) and k.startswith(name) and is_anonymous_name(k)]
+    if len(found) > 1:
+        raise InvalidRequest(f"{len(found)} volumes begin with {name}. Type more of the name.")
+    return found[0] if found else name
+
+
+def find_datasets(view: View, reference: str, node: str = "") -> list[api.Dataset]:
+    """Return the datasets of a stack, of a volume or of a service. There may be none."""
+    service = view.service_by_name(reference)
+    found = (
+        rows.of_owner(view, reference)
+        or sorted(rows.with_volume(view, full_name(view, reference)), key=lambda row: row.id)
+        or (rows.of_service(view, service) if service is not None else [])
+    )
+    return _select_node(view, found, node) if node and found else found
+
+
+def require_datasets(view: View, reference: str, node: str = "") -> list[api.Dataset]:
+    if found := find_datasets(view, reference, node):
+        return found
+    raise InvalidRequest(
+        f"No stack, service or volume {ellipsis(reference, _QUOTED_LENGTH_MAX)} has data on a "
+        "node's own disk. See `swarmctl volume ls`.",
+        ErrorCode.NOT_FOUND,
+    )
+
+
+def require_one_node(view: View, datasets: Sequence[api.Dataset], reference: str) -> None:
+    if len({row.node_id for row in datasets}) > 1:
+        names = join_names(sorted({rows.node_name(view, row) for row in datasets}))
+        raise InvalidRequest(f"There is data of {reference} on {names}. Choose one with --node.")
+
+
+def find_repository(view: View, reference: str) -> str:
+    """Return the name of the repository with the backups of a stack, a service or a volume."""
+    if reference == STATE_REPOSITORY:
+        return reference
+    if found := find_datasets(view, reference):
+        return found[0].owner.name
+    check_name("stack", reference)
+    return reference
+
+
+def _select_node(view: View, found: Sequence[api.Dataset], reference: str) -> list[api.Dataset]:
+    """Return the datasets on a node, which may be removed."""
+    exact = [
+        row for row in found if reference in (row.node_id, row.hostname, rows.node_name(view, row))
+    ]
+    chosen = exact or [row for row in found if row.node_id.startswith(reference)]
+    if not chosen:
+        raise InvalidRequest(
+            f"That data isn't on {ellipsis(reference, _QUOTED_LENGTH_MAX)}. See `swarmctl volume "
+            "ls`.",
+            ErrorCode.NOT_FOUND,
+        )
+    if len(ids := sorted({row.node_id for row in chosen})) > 1:
+        raise InvalidRequest(f"Several nodes match. Use one of their ids: {join_names(ids)}.")
+    return chosen
+
+
+def list_generations(view: View) -> Iterator[tuple[api.Dataset, api.GenerationView]]:
+    """Yield each generation's row as its node has it, and what a user sees of it."""
+    current = [row for row in view.rows(api.Dataset) if row.node_id]
+    places = {(row.generation.id, row.node_id) for row in current}
+    forks = {(fork.id, fork.node_id) for row in current for fork in row.forks}
+    for row in current:
+        yield (
+            row,
+            _view_of(row, row.node_id, rows.node_name(view, row), api.GENERATION_STATE_CURRENT),
+        )
+    for node in view.nodes():
+        for row in reports.list_reported(node):
+            if (place := (row.generation.id, node.id)) not in places:
+                state = (
+                    api.GENERATION_STATE_FORKED if place in forks else api.GENERATION_STATE_OLDER
+                )
+                yield row, _view_of(row, node.id, hostname_of(node), state)
+
+
+def _view_of(
+    row: api.Dataset, node_id: str, hostname: str, state: api.GenerationState.ValueType
+) -> api.GenerationView:
+    return api.GenerationView(
+        id=row.generation.id,
+        volumes=sorted(volume.name for volume in row.volumes),
+        owner=row.owner,
+        node_id=node_id,
+        hostname=hostname,
+        state=state,
+        created_at_ns=row.generation.created_at_ns,
+        origin=row.generation.origin,
+    )
+
+
+def find_generation(view: View, prefix: str, node: str) -> tuple[api.Dataset, api.GenerationView]:
+    """Return the only generation with these first digits. Any worker can claim to have it."""
+    found = [
+        (row, shown)
+        for row, shown in list_generations(view)
+        if prefix and shown.id.startswith(prefix) and node in ("", shown.hostname, shown.node_id)
+    ]
+    quoted = ellipsis(prefix, _QUOTED_LENGTH_MAX)
+    if not found:
+        hint = "See `swarmctl volume generation ls`."
+        raise InvalidRequest(f"There is no generation {quoted}. {hint}", ErrorCode.NOT_FOUND)
+    if len(found) > 1:
+        raise InvalidRequest(
+            f"{len(found)} generations begin with {quoted}. Type more of the id, or add --node."
+        )
+    return found[0]

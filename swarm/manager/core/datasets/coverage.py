@@ -1,0 +1,189 @@
+"""Say whether data has a recent backup that we can reach (docs/design/backups.md).
+
+`volume ls`, the drill, the problems, the metrics and the dashboard all show this answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.policy import (
+    Policy,
+    default_target,
+    is_excluded,
+    list_saved,
+    policy_of,
+    specs_of_owner,
+    specs_of_volume,
+)
+from swarm.manager.core.store import View, is_down
+from swarm.model.messages import copy_with
+from swarm.model.services.settings import BACKUP, NO_BACKUP
+from swarm.model.time.cron import second_time_ns
+from swarm.model.transfers import describe_backup
+from swarm.model.units import NS_PER_HOUR
+
+# A backup of this age is recent under any schedule. An older one may have missed one time.
+_RECENT_NS = 48 * NS_PER_HOUR
+# A text for the user, and True if it is only a warning.
+_Complaint = tuple[str, bool]
+
+
+def is_wanted(view: View, dataset: api.Dataset) -> bool:
+    """Return True if services use the dataset, and their labels leave something to back up."""
+    return any(any(rows.list_users(view, volume)) for volume in list_saved(view, dataset))
+
+
+def judge_coverage(view: View, dataset: api.Dataset, now_ns: int) -> api.Coverage:
+    """Return the state of a dataset's backups, without a volume's name."""
+    status, wanted = dataset.backup, is_wanted(view, dataset)
+    policy = policy_of(view, specs_of_owner(view, dataset)) if wanted else None
+    coverage = _judge_status(view, status, policy, now_ns)
+    coverage.node_id, coverage.hostname = dataset.node_id, rows.node_name(view, dataset)
+    coverage.owner.CopyFrom(dataset.owner)
+    if policy is not None:
+        complaints = _list_complaints(view, status, policy, dataset, now_ns)
+        coverage.problem, coverage.is_warning = next(complaints, ("", False))
+    elif wanted and status.planned_at_ns:
+        coverage.problem = (
+            f"The {rows.describe_dataset(dataset)} is no longer backed up. Bring back its labels "
+            "or a default target. If you want no backups, give its services the label "
+            f"{BACKUP.label}={NO_BACKUP}."
+        )
+    return coverage
+
+
+def judge_volumes(view: View, dataset: api.Dataset, now_ns: int) -> dict[str, api.Coverage]:
+    """Return the state of the backups of each volume and folder, by name."""
+    whole = judge_coverage(view, dataset, now_ns)
+    saved = {volume.name for volume in list_saved(view, dataset)}
+    judged: dict[str, api.Coverage] = {}
+    for volume in dataset.volumes:
+        coverage = judged[volume.name] = copy_with(whole, name=volume.name)
+        specs = specs_of_volume(view, volume)
+        coverage.is_excluded = bool(specs) and all(map(is_excluded, specs))
+        unset = [] if volume.name in saved else ["planned_target", "problem", "is_warning"]
+        unset += [] if volume.name in whole.last.volumes else ["last", "last_target", "is_recent"]
+        for name in unset:
+            coverage.ClearField(name)  # pyright: ignore[reportArgumentType]
+    return judged
+
+
+def judge_state_coverage(view: View, now_ns: int) -> api.Coverage:
+    """Return the state of the backups of the cluster's own state."""
+    policy, target = policy_of(view), default_target(view)
+    statuses = [row.state_backup for row in ([target] if target else view.rows(api.BackupTarget))]
+    status = max(statuses, key=lambda one: one.last.taken_at_ns, default=api.BackupStatus())
+    coverage = _judge_status(view, status, policy, now_ns)
+    if policy is not None:
+        complaints = _list_complaints(view, status, policy, None, now_ns)
+        coverage.problem, coverage.is_warning = next(complaints, ("", False))
+    return coverage
+
+
+def target_of_last(view: View, status: api.BackupStatus) -> api.BackupTarget | None:
+    """Return the target that has the latest backup, or None if there is none or it is gone."""
+    target = view.get(api.BackupTarget, status.target_id)
+    if target is None or status.is_missing or not status.HasField("last"):
+        return None
+    return None if target.node_id and view.node(target.node_id) is None else target
+
+
+def has_backup(view: View, dataset: api.Dataset) -> bool:
+    return target_of_last(view, dataset.backup) is not None
+
+
+def is_current(view: View, status: api.BackupStatus) -> bool:
+    """Return False if the cluster was restored since. The old one may have made later backups."""
+    return status.incarnation == view.incarnation
+
+
+def has_living_sibling(view: View, dataset: api.Dataset) -> bool:
+    """Return True if another replica has its own data, which may be a newer copy of this."""
+    services = {
+        user.service
+        for volume in dataset.volumes
+        for user in volume.users
+        if user.writes and (dataset.owner.service or len(rows.with_volume(view, volume.name)) > 1)
+    }
+    return any(
+        other.id != dataset.id
+        and other.owner.service in services
+        and not is_down(view.node(other.node_id))
+        for other in rows.of_owner(view, dataset.owner.name)
+    )
+
+
+def advise_on_loss(view: View, dataset: api.Dataset) -> tuple[str, str]:
+    """Return a text such as "from the last backup", and the sentence's end with the command."""
+    reference = rows.reference_to(view, dataset)
+    abandon = (
+        f"volume abandon {reference.removesuffix(dataset.owner.name)}{dataset.volumes[0].name}"
+    )
+    if not has_backup(view, dataset):
+        return "without this data", f"`swarmctl {abandon}`."
+    command = f"`swarmctl backup restore {reference}`."
+    if has_living_sibling(view, dataset):
+        command += (
+            " If the replicas copy each other's data, the others have newer data. Then run "
+            f"`swarmctl {abandon}` instead."
+        )
+    return "from the last backup", command
+
+
+def _judge_status(
+    view: View, status: api.BackupStatus, policy: Policy | None, now_ns: int
+) -> api.Coverage:
+    coverage = api.Coverage(planned_target=policy.target_name if policy else "")
+    if (target := target_of_last(view, status)) is not None:
+        coverage.last.CopyFrom(status.last)
+        coverage.last_target = target.name
+        is_reachable = not (target.node_id and is_down(view.node(target.node_id)))
+        schedule = policy.schedule if policy else ""
+        coverage.is_recent = is_reachable and _is_recent(status.last.taken_at_ns, schedule, now_ns)
+    return coverage
+
+
+def _is_recent(taken_at_ns: int, schedule: str, now_ns: int) -> bool:
+    if now_ns < taken_at_ns + _RECENT_NS:
+        return True
+    return bool(schedule) and now_ns < second_time_ns(schedule, "UTC", taken_at_ns)
+
+
+def _list_complaints(
+    view: View, status: api.BackupStatus, policy: Policy, dataset: api.Dataset | None, now_ns: int
+) -> Iterator[_Complaint]:
+    """Yield the reasons why a dataset or the state isn't backed up as planned, worst first."""
+    name, what = (
+        policy.target_name,
+        rows.describe_dataset(dataset) if dataset else "cluster's state",
+    )
+    target = view.get_by_name(api.BackupTarget, name)
+    if target is None:
+        remedy = "Add it with `swarmctl backup target add`."
+        yield f"Nothing is backed up, because the target {name} doesn't exist. {remedy}", True
+        return
+    if target.node_id and view.node(target.node_id) is None:
+        remedy = f"Run `swarmctl backup target rm {name}`, and add another target."
+        yield f"The {what} has no backup, because the node of {name} was removed. {remedy}", False
+    has = describe_backup(
+        status.last if target_of_last(view, status) else api.VolumeBackup(), now_ns
+    )
+    if status.error:
+        yield f"The backup of the {what} failed. {status.error.rstrip('.')}. It has {has}.", False
+    if status.damage:
+        remedy = "The next backup checks all data in the repository."
+        yield f"Backups of the {what} may be lost. {status.damage.rstrip('.')}. {remedy}", False
+    if dataset and target.node_id == dataset.node_id:
+        reason = f"the target {name} is on the same node"
+        remedy = f"Run `swarmctl volume move {rows.reference_to(view, dataset)}`."
+        yield f"The {what} can't be backed up, because {reason}. {remedy}", True
+    is_scheduled = policy.schedule and status.planned_at_ns and not view.is_test_restore
+    since_ns = max(status.planned_at_ns, status.last.taken_at_ns)
+    if is_scheduled and not _is_recent(since_ns, policy.schedule, now_ns):
+        command = f"backup create {dataset.owner.name}" if dataset else "backup create"
+        yield f"The backup of the {what} is overdue. It has {has}. Run `swarmctl {command}`.", True
+    if status.warning:
+        yield f"The {what} was backed up, with a warning: {status.warning}", True

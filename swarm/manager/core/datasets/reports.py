@@ -1,0 +1,152 @@
+"""Learn from the nodes' disks what the managers have forgotten, or never knew.
+
+Workers aren't trusted, so only a node's first report in each incarnation of the cluster counts.
+See docs/design/data.md.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.generations import (
+    descends_from,
+    find_reported,
+    head_of,
+    is_confirmed,
+    transfers_of,
+)
+from swarm.manager.core.store import Draft, View, is_down
+from swarm.manager.core.store.objects import hostname_of
+from swarm.model.limits import ANCESTORS_MAX, FORKS_MAX
+from swarm.model.messages import copy_with
+from swarm.model.transfers import has_ended
+from swarm.model.volumes import VOLUME_NAME, is_folder
+
+_ID = re.compile(r"[0-9a-z]{1,64}")
+
+
+def has_first_report(view: View, node: api.Node) -> bool:
+    """Return True if the node's description has a report that the leader must read."""
+    is_read = (
+        node.HasField("reported_incarnation") and node.reported_incarnation == view.incarnation
+    )
+    description = node.description
+    is_current = description.HasField("data") and description.data.incarnation == view.incarnation
+    return is_current and not is_read
+
+
+def list_reported(node: api.Node) -> Iterator[api.Dataset]:
+    """Yield the generations that the node reports, except those with invalid names."""
+    for one in node.description.data.generations:
+        names = [volume.name for volume in one.volumes]
+        plain = [one.owner.name, *filter(None, [one.owner.service])]
+        plain += (name for name in names if not (is_folder(name) and name.isprintable()))
+        if (
+            _ID.fullmatch(one.id)
+            and _ID.fullmatch(one.generation.id)
+            and one.generation.origin.isprintable()
+            and all(map(VOLUME_NAME.fullmatch, plain))
+            and 0 < len(names) == len({*names})
+        ):
+            yield one
+
+
+def find_counterpart(view: View, reported: api.Dataset, node_id: str) -> api.Dataset | None:
+    """Return the dataset that a generation belongs to, or else one that has taken its place."""
+    if (same := view.get(api.Dataset, reported.id)) is not None:
+        return same
+    for volume in reported.volumes:
+        rival = rows.find_rival(view, reported, volume.name, node_id)
+        if rival is not None and (rival.owner == reported.owner or not is_folder(volume.name)):
+            return rival
+    return None
+
+
+def ingest_report(draft: Draft, node: api.Node) -> None:
+    """Let the node's generations replace older ones, and record those that have forked."""
+    for theirs in list_reported(node):
+        ours, generation = find_counterpart(draft, theirs, node.id), theirs.generation
+        if ours is None:
+            if not generation.is_retired:
+                draft.create(_adopt(api.Dataset(id=theirs.id), theirs, node))
+        elif generation.id == ours.generation.id:
+            if ours.node_id == node.id or _was_gone_before(draft.node(ours.node_id), node):
+                adopted = _adopt(ours, max(theirs, ours, key=_age_order), node)
+                adopted.generation.is_retired = generation.is_retired
+                draft.replace(adopted)
+        elif descends_from(generation, ours.generation):
+            draft.replace(_adopt(ours, theirs, node))
+        elif _has_forked(draft, ours, theirs) and len(ours.forks) < FORKS_MAX:
+            forked = copy_with(ours)
+            forked.forks.add(id=generation.id, node_id=node.id)
+            draft.replace(forked)
+
+
+def _age_order(dataset: api.Dataset) -> tuple[int, int]:
+    return dataset.generation.incarnation, dataset.meta.version
+
+
+def _has_forked(view: View, ours: api.Dataset, theirs: api.Dataset) -> bool:
+    generation = theirs.generation
+    # Only a recovery forgets a dataset. A machine may also bring the data of another cluster.
+    is_related = ours.id == theirs.id or generation.incarnation < view.incarnation
+    return is_related and not (generation.is_retired or descends_from(ours.generation, generation))
+
+
+def _adopt(ours: api.Dataset, theirs: api.Dataset, node: api.Node) -> api.Dataset:
+    adopted = copy_with(ours, node_id=node.id, hostname=hostname_of(node))
+    adopted.owner.CopyFrom(theirs.owner)
+    adopted.generation.CopyFrom(theirs.generation)
+    # A retired generation reports only the volumes that its successor hasn't taken over.
+    rows.drop_volumes(adopted, () if theirs.generation.is_retired else _names_of(adopted))
+    for volume in theirs.volumes:
+        rows.put_volume(adopted, volume.name).CopyFrom(volume)
+    return adopted
+
+
+def _names_of(dataset: api.Dataset) -> list[str]:
+    return [volume.name for volume in dataset.volumes]
+
+
+def _was_gone_before(former: api.Node | None, node: api.Node) -> bool:
+    """Return True if the former node was down when `node` joined.
+
+    Otherwise `node` is a clone of a running machine, and its copy of the data is stale.
+    """
+    return former is None or (
+        is_down(former) and former.status.changed_at_ns <= node.meta.created_at_ns
+    )
+
+
+def confirm_dataset(draft: Draft, dataset: api.Dataset) -> None:
+    """Put a generation in force again if its node has it. No node may still be awaited."""
+    generation, node = dataset.generation, draft.node(dataset.node_id) or api.Node()
+    has_files = any(volume.created and not volume.device for volume in dataset.volumes)
+    is_there = node.reported_incarnation == draft.incarnation and (
+        not has_files or find_reported(draft, node.id, generation.id) is not None
+    )
+    if (is_there or not dataset.node_id) and not (generation.is_retired or dataset.forks):
+        confirmed = copy_with(dataset)
+        ancestors = [*generation.ancestors, head_of(generation)]
+        confirmed.generation.ancestors[:] = ancestors[-ANCESTORS_MAX:]
+        confirmed.generation.incarnation = draft.incarnation
+        draft.replace(confirmed)
+
+
+def list_obsolete(view: View, node_id: str) -> Iterator[str]:
+    """Yield the ids of the node's generations whose complete copies have run, and are up."""
+    for old in list_reported(view.node(node_id) or api.Node()):
+        dataset = view.get(api.Dataset, old.id)
+        if (
+            dataset is not None
+            and old.generation.id in dataset.generation.copied_ids
+            and descends_from(dataset.generation, old.generation)
+            and dataset.generation.has_run
+            and is_confirmed(view, dataset)
+            and not (dataset.forks or is_down(view.node(dataset.node_id)))
+            and all(has_ended(row) or not row.next_id for row in transfers_of(view, dataset.id))
+        ):
+            yield old.generation.id

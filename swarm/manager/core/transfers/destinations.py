@@ -1,0 +1,122 @@
+"""Choose the node that gets a dataset's next generation, and say why a node can't have it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm import api
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.generations import transfers_of
+from swarm.manager.core.datasets.policy import find_target_node, specs_of_owner
+from swarm.manager.core.datasets.rows import Replica
+from swarm.manager.core.scheduler.demand import NO_DEMAND
+from swarm.manager.core.scheduler.explain import explain_rejection
+from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_involved_node
+from swarm.manager.core.store.objects import hostname_of
+from swarm.model.docker.access import find_socket
+from swarm.model.transfers import has_ended
+from swarm.model.volumes import describe_volume, is_folder
+
+_REASONS_SHOWN = 3
+
+
+def dataset_of(view: View, transfer: api.Transfer) -> api.Dataset:
+    """Return the transfer's dataset, or an unplaced one if the transfer will create it."""
+    stored = view.get(api.Dataset, transfer.dataset_id)
+    return stored or api.Dataset(
+        id=transfer.dataset_id, owner=transfer.owner, volumes=transfer.volumes
+    )
+
+
+def find_linked(view: View, dataset: api.Dataset) -> Iterator[api.Dataset]:
+    """Yield the other datasets that one of this dataset's replicas needs on the same node."""
+    for service, _, slot in rows.list_replicas(view, dataset):
+        for other in rows.of_service(view, service) if slot else ():
+            theirs = ((one.service.id, one.slot) for one in rows.list_replicas(view, other))
+            if other.id != dataset.id and (service.id, slot) in theirs:
+                yield other
+
+
+@dataclass(frozen=True)
+class Destinations:
+    """The nodes as places for a dataset and its replicas."""
+
+    view: View
+    nodes: NodeSet
+    dataset: api.Dataset
+
+    @cached_property
+    def _replicas(self) -> Sequence[Replica]:
+        return rows.list_replicas(self.view, self.dataset)
+
+    def choose_node(self, hostname: str = "") -> str:
+        """Return the id of the best other node that fits, or "". `hostname` is a preference."""
+        view, replicas = self.view, self._replicas
+        # A node can't be the target of its own backups.
+        target_node_id = find_target_node(view, specs_of_owner(view, self.dataset))
+        has_socket = any(find_socket(replica.spec) for replica in replicas)
+        partner_ids = {self._next_node_of(row) for row in find_linked(view, self.dataset)}
+
+        def rank(info: NodeInfo) -> tuple[bool | int, ...]:
+            node = info.node
+            wishes = node.id not in partner_ids, node.description.hostname != hostname
+            drawbacks = node.id == target_node_id, has_socket and not info.is_manager
+            siblings = sum(info.tasks_of.get(replica.service.id, 0) for replica in replicas)
+            return (
+                wishes[0],
+                *drawbacks,
+                wishes[1],
+                info.is_avoided,
+                siblings,
+                info.total,
+                info.number,
+            )
+
+        others = sorted(self._list_others(), key=rank)
+        return next((info.node.id for info in others if not self.why_unfit(info)), "")
+
+    def describe_lack(self) -> str:
+        others = sorted(self._list_others(), key=lambda info: not info.available)
+        reasons = [self.why_unfit(info) for info in others[:_REASONS_SHOWN]]
+        return f"No other node can take the data. {' '.join(reasons) or 'Add a node.'}"
+
+    def why_unfit(self, info: NodeInfo) -> str:
+        """Return a sentence that says why the node can't take the data and its tasks, or ""."""
+        name = hostname_of(info.node)
+        if taken := next(self._list_taken(info.node.id), ""):
+            return f"{name} has its own {describe_volume(taken)}."
+        if reason := explain_rejection(info, "", NO_DEMAND):
+            return f"{name} {reason}."
+        claimed: list[str] = []
+        try:
+            for service, _, slot in self._replicas:
+                demand = self.nodes.demand(self.view, service.id, service.task_revision)
+                if slot and (reason := explain_rejection(info, service.id, demand)):
+                    return f"{name} can't run {service.name}: it {reason}."
+                claimed.append(f"{service.id}.{slot}")
+                info.add_claim(claimed[-1], Claim(service.id, demand, active=True))
+        finally:
+            for key in claimed:
+                info.drop_claim(key)
+        return ""
+
+    def _list_others(self) -> Iterator[NodeInfo]:
+        return (info for info in self.nodes if info.node.id != self.dataset.node_id)
+
+    def _next_node_of(self, dataset: api.Dataset) -> str:
+        unended = (row for row in transfers_of(self.view, dataset.id) if not has_ended(row))
+        return next((row.to_node_id for row in unended if row.to_node_id), dataset.node_id)
+
+    def _list_taken(self, node_id: str) -> Iterator[str]:
+        """Yield the volumes of which the node has or gets another replica's copy."""
+        view, own_id = self.view, self.dataset.id
+        names = {volume.name for volume in self.dataset.volumes if not is_folder(volume.name)}
+        for name in sorted(names):
+            yield from (name for row in rows.with_volume(view, name, node_id) if row.id != own_id)
+        for row in view.find(api.Transfer, by_involved_node, node_id):
+            if row.to_node_id == node_id and row.dataset_id != own_id:
+                yield from (volume.name for volume in row.volumes if volume.name in names)

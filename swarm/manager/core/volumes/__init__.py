@@ -1,1 +1,0 @@
-"""Where the data is, and who may write to it (docs/design/data.md)."""
